@@ -24,13 +24,13 @@ WITHOUT_OIDS = {
     "Collation": "name provider locale ctype encoding library order version comment",
     "Column": "id name typmod identity missing not_null_constraint semantics",
     "ColumnStorage": "mode compression",
-    "CompositeType": "name version comment column_comments",
+    "CompositeType": "name version comment column_comments implied_comments",
     "Database": "name comment ctype collate provider locale text_order connection_limit revision version_changes"
     " letters",
     "DefaultPrivileges": "kind",
     "Descent": "parents",
-    "Domain": "name typmod version comment extension",
-    "Enum": "name version comment",
+    "Domain": "name typmod version comment extension implied_comments",
+    "Enum": "name version comment implied_comments",
     "EnumLabel": "name",
     "EventTrigger": "name event tags enabled version comment",
     "ExtendedStatistics": "name columns kinds target version comment",
@@ -54,7 +54,7 @@ WITHOUT_OIDS = {
     "Policy": "name command comment",
     "Publication": "name actions version comment",
     "PublishedTable": "columns condition_columns",
-    "RangeType": "name multirange operator_class version comment",
+    "RangeType": "name multirange operator_class version comment implied_comments",
     "Role": "name verifier connection_limit settings comment valid_until",
     "Routine": "name language kind volatility parallel settings library version comment",
     "Rule": "name event enabled comment",
@@ -67,10 +67,10 @@ WITHOUT_OIDS = {
     "Sharding": "kind shard_key",
     "Subscription": "name connection shown_connection publications slot synchronous_commit skip version comment",
     "Table": "letters name sharding version comment column_comments temporary_session epoch options constraint_comments"
-    " on_commit replica_identity truncated_epoch written_epoch text_order type_comment column_storage",
+    " on_commit replica_identity truncated_epoch written_epoch text_order implied_comments column_storage",
     "Trigger": "name timing events columns arguments enabled old_table new_table comment constraint_comment",
     "View": "name version search_path comment column_comments temporary_session options check_option extension"
-    " former_names type_comment",
+    " former_names implied_comments",
 }
 """The fields that name no object of a user, neither by a number nor in stored text. Flags and floats need no entry."""
 

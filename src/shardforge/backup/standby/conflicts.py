@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 GRACE_SECONDS: Final = 10.0
 """How long a step waits for readers. Meanwhile, new readers of its tables queue behind it."""
 _RETRY_SECONDS: Final = 0.5
-_HARMLESS_FIELDS: Final = ("version", "comment", "type_comment", "column_comments", "acl", "column_acls")
+_HARMLESS_FIELDS: Final = ("version", "comment", "implied_comments", "column_comments", "acl", "column_acls")
 """The fields of any relation that can change without affecting readers. See also `_ADDITIVE_FIELDS`."""
 _ADDITIVE_FIELDS: Final = (
     *("indexes", "foreign_keys", "triggers", "partitions", "column_storage"),

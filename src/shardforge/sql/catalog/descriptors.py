@@ -49,6 +49,9 @@ DEFAULT_CTYPE = "C.UTF-8"
 _INFORMATIVE: Final = Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)
 """Declares a field that affects no result other than that of a catalog query."""
 
+ImpliedComments = Annotated[dict[str, str], _INFORMATIVE]
+"""The comments on the objects that a descriptor implies, such as its array type (`objects.addresses.implied`)."""
+
 
 class Column(msgspec.Struct, frozen=True):
     """One column. `id` is PostgreSQL's attnum: 1 or more, never reused after a drop."""
@@ -225,8 +228,7 @@ class Table(msgspec.Struct, frozen=True):
     """
     letters: StoredLetters = UNICODE_LETTERS
     """The database's letter classification, for stored expressions that are bound without a catalog."""
-    type_comment: Annotated[str | None, Declared(ClusterVersion.V0_7, copied=True, is_ignorable=True)] = None
-    """The comment on the row type."""
+    implied_comments: ImpliedComments = {}
     replicated: Annotated[bool, Declared(ClusterVersion.V0_7, copied=True)] = False
     """Whether every process caches the rows (`sharing.replicated`). `sharding` is then 'range'."""
     column_storage: Annotated[dict[int, ColumnStorage], _INFORMATIVE] = {}
@@ -289,7 +291,7 @@ class View(msgspec.Struct, frozen=True):
     former_names: tuple[str, ...] = ()
     """Aliases under which release 0.5.0 kept pre-rename names: `t` for a relation, `t()` for its columns."""
     bindings: StoredBindings = None
-    type_comment: Annotated[str | None, _INFORMATIVE] = None
+    implied_comments: ImpliedComments = {}
 
     def has_option(self, name: str) -> bool:
         """Whether a boolean option is on, in any valid spelling."""
@@ -367,6 +369,7 @@ class Enum(msgspec.Struct, frozen=True):
     version: int = 1
     comment: str | None = None
     acl: AccessList = None
+    implied_comments: ImpliedComments = {}
 
 
 DOMAIN_OIDS: Final = range(1 << 29, 1 << 30)
@@ -397,6 +400,7 @@ class Domain(msgspec.Struct, frozen=True):
     """The collation, when it differs from the base type's."""
     extension: str = ""
     """The extension that it belongs to."""
+    implied_comments: ImpliedComments = {}
 
 
 class RangeType(msgspec.Struct, frozen=True):
@@ -419,6 +423,7 @@ class RangeType(msgspec.Struct, frozen=True):
     version: int = 1
     comment: str | None = None
     acl: AccessList = None
+    implied_comments: ImpliedComments = {}
 
 
 class CompositeType(msgspec.Struct, frozen=True):
@@ -433,6 +438,7 @@ class CompositeType(msgspec.Struct, frozen=True):
     comment: str | None = None
     acl: AccessList = None
     column_comments: Annotated[dict[int, str], _INFORMATIVE] = {}
+    implied_comments: ImpliedComments = {}
 
     @property
     def type_oid(self) -> int:

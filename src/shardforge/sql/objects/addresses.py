@@ -10,10 +10,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS, ENUM_OIDS, RANGE_OIDS, ROW_OIDS, multirange_of
 from shardforge.sql import pgdata
 from shardforge.sql.catalog import kinds
-from shardforge.sql.catalog.descriptors import DOMAIN_OIDS, FIRST_USER_OID, Column, CompositeType, RowType, Table, View
+from shardforge.sql.catalog.descriptors import (
+    DOMAIN_OIDS,
+    FIRST_USER_OID,
+    Column,
+    CompositeType,
+    RangeType,
+    RowType,
+    Table,
+    UserType,
+    View,
+)
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, IndexRelation, StoredRelation, declared_kind
 from shardforge.sql.catalog.named_objects import OperatorFamily
@@ -91,6 +101,17 @@ def contents(holder: Descriptor | None) -> dict[Address, Any]:
             elif hasattr(part, "oid") or (isinstance(part, Index) and part.name):
                 found[address_of(part)] = part
     return found
+
+
+def implied(holder: Descriptor) -> dict[str, Address]:
+    """The objects that a descriptor implies without storing them. The keys are stored, and stay valid in a copy."""
+    if isinstance(holder, Table | View):
+        found = {"row": Address(kinds.TYPE, holder.type_oid), "array": Address(kinds.TYPE, holder.array_type_oid)}
+        return found | {"rule": Address(kinds.REWRITE, rewrite_oid(holder.id))} if holder.query else found
+    oids = {"array": holder.id + 1} if isinstance(holder, UserType) else {}
+    if isinstance(holder, RangeType):
+        oids |= {"multirange": multirange_of(holder.id), "multirange array": multirange_of(holder.id) + 1}
+    return {key: Address(kinds.TYPE, oid) for key, oid in oids.items()}
 
 
 def from_shown(catalog: CatalogSnapshot, shown: Address) -> Address:

@@ -9,10 +9,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from shardforge.sql.catalog import kinds
-from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, Trigger, View
+from shardforge.sql.catalog.descriptors import Column, CompositeType, Table, Trigger
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor, declared_kind
-from shardforge.sql.objects.addresses import Address, Located
+from shardforge.sql.objects.addresses import Located, implied
 
 
 def next_version(holder: Descriptor) -> Descriptor:
@@ -63,11 +63,13 @@ def with_attributes(found: CompositeType, columns: tuple[Column, ...]) -> Compos
 
 
 def _comment_entry(found: Located) -> tuple[str, Any] | None:
-    """The map of the holder, and the key, under which the comment on a column or a constraint is stored."""
+    """The holder's map, and the key in it, for the comment on a column, a constraint or an implied object."""
     address, holder, part = found
     if address.catalog == kinds.CONSTRAINT and not isinstance(part, Trigger):
         return "constraint_comments", part.name if isinstance(holder, Table) else address.oid
-    return ("column_comments", address.column) if address.catalog == kinds.CLASS and address.column else None
+    if address.catalog == kinds.CLASS and address.column:
+        return "column_comments", address.column
+    return next((("implied_comments", key) for key, one in implied(holder).items() if one == address), None)
 
 
 def _comment_field(found: Located) -> str:
@@ -75,14 +77,7 @@ def _comment_field(found: Located) -> str:
     address, holder, part = found
     if address.catalog == kinds.CONSTRAINT:
         return "constraint_comment"
-    if isinstance(holder, Table | View) and address == Address(kinds.TYPE, holder.type_oid):
-        return "type_comment"
     return "comment" if part is not holder or found.is_holder else ""
-
-
-def can_have_comment(found: Located) -> bool:
-    """Whether a comment on an object can be stored. Array types, multirange types and views' rules have none."""
-    return _comment_entry(found) is not None or bool(_comment_field(found))
 
 
 def comment_of(found: Located) -> str | None:

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any, Final
 
-from shardforge.sql.catalog.descriptors import Domain, RowType, Table, View
-from shardforge.sql.catalog.kinds import CLASS, CONSTRAINT, KINDS, LARGE_OBJECT, TYPE, Descriptor
+from shardforge.sql.catalog.descriptors import Domain, RowType, Table, UserType, View
+from shardforge.sql.catalog.kinds import CLASS, CONSTRAINT, KINDS, LARGE_OBJECT, Descriptor
 from shardforge.sql.catalog.relations import VirtualContext
 from shardforge.sql.catalog.routines import Known
 from shardforge.sql.catalog.snapshot import PG_TOAST
-from shardforge.sql.objects.addresses import address_of
+from shardforge.sql.objects.addresses import address_of, implied
 from shardforge.sql.stored.listed_not_nulls import listed_not_nulls
 from shardforge.sql.virtual.base import Record, cached_rows_of, cached_rows_of_each, lines_of, rows_of
 from shardforge.sql.virtual.row_cache import Divided
@@ -51,8 +51,11 @@ def comments(ctx: VirtualContext, found: Descriptor | Known) -> Iterator[Record]
         if one.comment is not None:
             address = address_of(one)
             yield from _comment_row(address.oid, address.catalog, one.comment)
+    if isinstance(holder, Table | View | UserType):
+        for key, text in holder.implied_comments.items():
+            address = implied(holder)[key]
+            yield from _comment_row(address.oid, address.catalog, text)
     if isinstance(holder, Table | View):
-        yield from _comment_row(holder.type_oid, TYPE, holder.type_comment)
         for trigger in holder.triggers:
             yield from _comment_row(trigger.oid, CONSTRAINT, trigger.constraint_comment)
     if isinstance(holder, RowType):

@@ -21,7 +21,7 @@ HARMLESS = {
     Table: "id name schema_id sharding layouts owner version comment column_comments type_oid array_type_oid"
     " temporary_session epoch storage_id options constraint_comments row_estimate foreign_keys_off populated on_commit"
     " unlogged replica_identity acl column_acls partitions forces_row_security policies inheritance of_type"
-    " truncated_epoch written_epoch readable_from text_order letters type_comment replicated column_storage",
+    " truncated_epoch written_epoch readable_from text_order letters implied_comments replicated column_storage",
     Column: "id name typmod not_null default identity hidden missing collation virtual not_null_constraint semantics",
     Index: "id name number unique primary constraint constraint_oid include options comment initially_deferred"
     " declared_primary nulls_not_distinct parent replica_identity clustered computed_by scattered"

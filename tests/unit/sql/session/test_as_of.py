@@ -57,6 +57,15 @@ async def test_every_path_of_reading_sees_the_past(session: Session) -> None:
         assert await run(session, sql) == present
 
 
+async def test_the_storage_of_a_column_does_not_redefine_its_table(session: Session) -> None:
+    await run(session, "ALTER TABLE t ADD note text")
+    before = await now(session)
+    await run(session, "ALTER TABLE t ALTER note SET COMPRESSION lz4, ALTER note SET STORAGE MAIN")
+    await run(session, "DELETE FROM t")
+    await run(session, f"SET shardforge.as_of_system_time = '{before}'")
+    assert await run(session, "SELECT sum(v) FROM t") == [(30,)]
+
+
 async def test_a_block_reads_one_moment_and_writes_nothing(node: Node, session: Session) -> None:
     before = await now(session)
     other = session_of(node)

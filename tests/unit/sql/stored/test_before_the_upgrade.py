@@ -53,6 +53,20 @@ async def test_a_new_built_in_function_waits_for_the_upgrade(session: Session, d
     assert await answer(session, definition) == []
 
 
+async def test_the_storage_of_columns_is_accepted_and_discarded(session: Session) -> None:
+    change = "ALTER TABLE t ALTER a SET STORAGE MAIN, ALTER a SET COMPRESSION pglz"
+    shown = "SELECT concat(attstorage, attcompression) FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum = 1"
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
+        assert await answer(session, "CREATE TABLE t (a text STORAGE EXTERNAL COMPRESSION lz4)") == []
+        assert await answer(session, change) == []
+        assert await answer(session, shown) == [("x",)]
+    assert await answer(session, change) == []
+    assert await answer(session, shown) == [("mp",)]
+    assert await answer(session, "ALTER TABLE t ALTER a SET STORAGE DEFAULT") == []
+    assert await answer(session, shown) == [("xp",)]
+
+
 IMPLEMENTED = """
 from shardforge.sql import pgdata
 from shardforge.sql.functions.registry import is_implemented

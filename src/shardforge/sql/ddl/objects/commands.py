@@ -42,7 +42,7 @@ from shardforge.sql.ddl.tables.not_null import with_names
 from shardforge.sql.ddl.usertypes.common import altered_type, require_changeable
 from shardforge.sql.extensions.built_in import PLPGSQL
 from shardforge.sql.objects.addresses import Address, Located, address_of, locate
-from shardforge.sql.objects.edits import can_have_comment, with_comment
+from shardforge.sql.objects.edits import with_comment
 from shardforge.sql.objects.identities import describe
 
 _SHARED: Final = TableLockMode.SHARE_UPDATE_EXCLUSIVE
@@ -97,8 +97,6 @@ async def comment(ddl: Ddl, node: Node) -> str:
         ddl.notice("the comment on extension plpgsql cannot be changed")
         return "COMMENT"
     found = _stored(ddl, find_object(ddl, syntax, target))
-    if not can_have_comment(found):
-        raise unsupported(f"a comment on {describe(ddl.catalog, ddl.search_path, found.address)}")
     if isinstance(found.holder, Role):
         if ddl.ctx.access is not None and found.holder.superuser:
             raise QueryError("must be superuser", "42501")

@@ -132,10 +132,11 @@ def _type(ddl: Ddl, target: Node, *, is_domain: bool) -> Address:
     names = name_parts(target)
     require_type(ddl, names)
     oid = type_oid(ddl, names)
-    if target.get("TypeName", {}).get("arrayBounds"):
+    is_array = bool(target.get("TypeName", {}).get("arrayBounds"))
+    if is_array:
         oid = oid | 1 if oid >= FIRST_USER_OID else type_by_oid(oid).array or oid
-    if is_domain and ddl.catalog.domain_by_id(oid) is None:
-        raise QueryError(f'"{".".join(names)}" is not a domain', "42809")
+    if is_domain and ((domain := ddl.catalog.domain_by_id(oid)) is None or domain.id != oid):
+        raise QueryError(f'"{".".join(names)}{"[]" * is_array}" is not a domain', "42809")
     return Address(kinds.TYPE, oid)
 
 
@@ -211,12 +212,13 @@ def require_owner(
         name = part.name if target is None or isinstance(part, Index) else ".".join(name_parts(target))
         kind = BY_SYNTAX[syntax] if syntax else BY_STRUCT[type(part)]
         raise QueryError(f"must be owner of {kind.word} {name}", "42501")
-    elif syntax and part is not holder and isinstance(holder, RowType):
+    elif syntax and (part is not holder or syntax == "OBJECT_RULE") and isinstance(holder, RowType):
         if not access.owns(holder):
             raise QueryError(f"must be owner of relation {holder.name}", "42501")
     elif found.address.catalog == kinds.TYPE and isinstance(holder, Table | View) and not dropping:
         if not access.owns(holder):
-            raise QueryError(f"must be owner of {describe(ddl.catalog, ddl.search_path, found.address)}", "42501")
+            row_type = Address(kinds.TYPE, holder.type_oid)  # also for its array type
+            raise QueryError(f"must be owner of {describe(ddl.catalog, ddl.search_path, row_type)}", "42501")
     elif dropping:
         ownership.check_dropped(access, holder)
     else:

@@ -110,7 +110,7 @@ async def _put(ddl: Ddl, schema: Schema, view: View, *, replace_ok: bool) -> Non
         array_type_oid=old.array_type_oid,
         owner=old.owner,
         comment=old.comment,
-        type_comment=old.type_comment,
+        implied_comments=old.implied_comments,
         column_comments=old.column_comments,
         acl=old.acl,
         column_acls=old.column_acls,

@@ -24,7 +24,7 @@ from shardforge.sql.session.plan_cache.tenants.mentions import stored_pieces
 from shardforge.sql.types import oids
 
 _RUNTIME_FIELDS: Final = ("acl", "comment", "version")
-_ROW_RUNTIME_FIELDS: Final = (*_RUNTIME_FIELDS, "column_acls", "column_comments", "type_comment")
+_ROW_RUNTIME_FIELDS: Final = (*_RUNTIME_FIELDS, "column_acls", "column_comments", "implied_comments")
 _TABLE_RUNTIME_FIELDS: Final = (
     *("owner", "constraint_comments", "column_storage", "row_estimate"),
     *("storage_id", "epoch", "truncated_epoch", "written_epoch", "readable_from"),
