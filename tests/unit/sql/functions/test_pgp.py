@@ -1,4 +1,4 @@
-"""OpenPGP messages checked against Sequoia. Those that PostgreSQL knows are in golden/routines/functions/pgp.sql."""
+"""OpenPGP messages checked against Sequoia. Those that PostgreSQL knows are in golden/routines/extensions/pgp.sql."""
 
 from __future__ import annotations
 
