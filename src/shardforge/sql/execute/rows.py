@@ -16,6 +16,7 @@ from shardforge.sql.execute.expressions import Function, Layout, compile_conditi
 from shardforge.sql.execute.expressions.core import offset_of
 from shardforge.sql.plan.comparisons import is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.types import oids
@@ -74,14 +75,14 @@ def _is_constant(part: Expression) -> bool:
 
 
 def _is_about_outer_row(part: Expression, layout: Layout) -> bool:
-    """Whether the predicate only compares columns of an enclosing query, and so is constant for this scan.
+    """Whether the predicate uses only columns of an enclosing query, and so is constant for this scan.
 
     A `LazyColumn` is excluded, because it runs a subquery, which needs a row.
     """
     columns = walk.references(part)
     if not columns or not columns.isdisjoint(layout) or walk.has(part, LazyColumn):
         return False
-    return is_discreet(part) and not may_wait(part)
+    return not may_wait(part)
 
 
 def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
@@ -95,15 +96,13 @@ def constant_test(condition: Expression | None, layout: Layout, *, with_subqueri
 
     Testing it once can avoid a whole scan.
     """
-    constant = walk.conjunction(
-        [
-            part
-            for part in walk.conjuncts(condition)
-            if _is_constant(part)
-            or _is_about_outer_row(part, layout)
-            or (with_subqueries and _is_about_subqueries(part, layout))
-        ]
-    )
+    tests: list[Any] = []
+    for part in walk.conjuncts(condition):
+        if _is_constant(part) or (with_subqueries and _is_about_subqueries(part, layout)):
+            tests.append(part)
+        elif _is_about_outer_row(part, layout):  # as part of a join's condition, it must not fail without a partner
+            tests.append(part if is_discreet(part) else Implied(part))
+    constant = walk.conjunction(tests)
     return None if constant is None else compile_condition(constant, {})
 
 

@@ -20,6 +20,7 @@ from shardforge.sql.pgdata import EQUAL, GREATER, GREATER_EQUAL, LESS, LESS_EQUA
 from shardforge.sql.plan.constants import constant_of
 from shardforge.sql.plan.counterpart import counterpart
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.types.collation.orders import is_deterministic
 
 _FLIPPED = {
@@ -107,6 +108,8 @@ def is_discreet(condition: Any) -> bool:
 
     Columns may be compared with each other, or with values that are the same for all rows. Those values can still fail.
     """
+    if isinstance(condition, LazyColumn) and condition.args:
+        return False
     if isinstance(condition, tree.ColumnRef | LazyColumn) or not walk.has(condition, tree.ColumnRef, tree.Placeholder):
         return not walk.is_volatile(condition)
     match condition:
@@ -159,7 +162,7 @@ def distinguishes_equals(condition: Expression, columns: Collection[ColumnId]) -
             parts = left, right
         case tree.BoolOp(args=args):
             parts = args
-        case tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg):
+        case tree.NullTest(arg=arg) | tree.BooleanTest(arg=arg) | Implied(condition=arg):
             parts = (arg,)
         case _:
             used = (node for node in walk.nodes(condition) if isinstance(node, tree.ColumnRef))
@@ -179,6 +182,8 @@ def compares(proc: int) -> bool:
 
 def arms_of(condition: Expression) -> list[Expression]:
     """Return the arms of an OR. Any other condition is returned as a single arm."""
+    if isinstance(condition, Implied):
+        return arms_of(condition.condition)
     if isinstance(condition, tree.BoolOp) and condition.op == "or":
         return [arm for arg in condition.args for arm in arms_of(arg)]
     return [condition]

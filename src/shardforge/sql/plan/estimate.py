@@ -37,7 +37,7 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Apply, Parameter, Relation
+from shardforge.sql.plan.logical import Apply, Implied, Parameter, Relation
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import comparable
 from shardforge.sql.types.registry import type_by_oid
@@ -238,6 +238,8 @@ class Estimates:
                 return self._listed(left, array)
             case tree.ScalarArrayOp(proc=proc) | tree.Call(proc=proc) if is_inequality(proc):
                 return 0.9
+            case Implied(condition=inner):
+                return self._share(inner) if condition.is_tested else 1.0
             case tree.RowCompare():
                 return BOUND_SHARE
         comparison = self._column_comparison(condition)

@@ -13,6 +13,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.stored.constants import constant_text
 from shardforge.sql.stored.json_syntax import JsonSyntax
@@ -54,7 +55,7 @@ class Namer:
                 return self._names.get(column, f"column{column}")
             case LazyColumn(ref=ref):
                 return self.of(ref)
-            case tree.Relabel(arg=arg) | tree.LengthCoercion(arg=arg) | Counterpart(arg=arg):
+            case tree.Relabel(arg=arg) | tree.LengthCoercion(arg=arg) | Counterpart(arg=arg) | Implied(condition=arg):
                 return self.of(arg)
             case tree.CollationKey(arg=arg, order=order):
                 return f'({self.of(arg)} COLLATE "{label(order)}")'

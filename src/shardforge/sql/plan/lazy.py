@@ -45,6 +45,8 @@ class LazyColumn:
     """Whether running the subquery is unobservable, except through its errors and the time that it takes."""
     shared: bool = False
     """Whether the subquery occurs in several expressions of a row. It still runs only once per row."""
+    args: tuple[Expression, ...] = ()
+    """The values for the `arguments` of a `Parameter`, if no single row below holds all that the subquery needs."""
 
 
 def is_delicate(value: Any) -> bool:

@@ -10,7 +10,9 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, is_noticed, of_node
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.tree.node import CachesNodes, tree_node
+from shardforge.sql.bind.tree.node import CachesFacts, CachesNodes, tree_node
+from shardforge.sql.plan.lazy import is_delicate
+from shardforge.sql.types import oids
 
 RANKS: Final = frozenset(("row_number", "rank", "dense_rank"))
 """The window functions that need no later row, and whose values never decrease within a partition."""
@@ -44,6 +46,26 @@ class Parameter:
     input: Relation
     column: ColumnId
     subquery: tree.Subquery
+    arguments: tuple[tuple[ColumnId, ColumnId], ...] = ()
+    """The columns whose values each use supplies (`LazyColumn.args`), with the columns whose statistics they share."""
+
+
+@tree_node
+class Implied(CachesFacts):
+    """A redundant copy of a condition that is evaluated later. Rows for which it is not true may be dropped early.
+
+    The copy lacks the conditions that guard the original, so it keeps a row instead of raising an error. An index may
+    answer it, but a plan must not assume that the remaining rows satisfy it.
+    """
+
+    condition: Expression
+    type: int = oids.BOOL
+    typmod: int = -1
+
+    @property
+    def is_tested(self) -> bool:
+        """Whether it is evaluated on rows. The error of a user's function or a subquery cannot safely be ignored."""
+        return not is_delicate(self.condition)
 
 
 class ColumnIds:
@@ -133,8 +155,10 @@ def _made_by(node: Any) -> Iterable[ColumnId]:
         return walk.columns_of(node)
     if isinstance(node, tree.Window):
         return [column for column, _ in node.calls]
-    if isinstance(node, Apply | Parameter):
+    if isinstance(node, Apply):
         return (node.column,)
+    if isinstance(node, Parameter):
+        return (node.column, *(column for column, _ in node.arguments))
     return node.columns if isinstance(node, Given) else ()
 
 
@@ -263,6 +287,8 @@ def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
             return is_null_with(arg, columns)
         case tree.BooleanTest(arg=arg, test="true" | "false", negated=False):
             return is_null_with(arg, columns)
+        case Implied(condition=inner):
+            return rejects_null(inner, columns)
     return is_null_with(condition, columns)
 
 
@@ -274,6 +300,8 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
         case tree.Call(strict=True, args=args, retset=False) | tree.CollatedCall(strict=True, args=args):
             return any(is_null_with(arg, columns) for arg in args)
         case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
+            return is_null_with(arg, columns)
+        case tree.ArrayCast(arg=arg) | tree.FieldSelect(arg=arg) | tree.Subscript(arg=arg):
             return is_null_with(arg, columns)
         case tree.ScalarArrayOp(left=left, array=tree.ArrayExpr(elements=elements, nested=False)) if elements:
             return is_null_with(left, columns)

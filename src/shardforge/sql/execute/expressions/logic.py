@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final
 
+from shardforge.errors import QueryError, Reaction
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.expressions import common_forms, keyed
@@ -15,6 +16,7 @@ from shardforge.sql.execute.expressions.core import (
     compile_optional,
     compiles,
 )
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.types.collation.values import comparable
 
 _SUBJECT: Final = ColumnId(-3)
@@ -67,6 +69,23 @@ def _or(args: tuple[Function, ...]) -> Function:
         return result
 
     return some
+
+
+@compiles(Implied)
+def _implied(expression: Implied, layout: Layout) -> Function:
+    if not expression.is_tested:
+        return common_forms.constant(True)
+    test = compile_condition(expression.condition, layout)
+
+    def may_pass(row: Any, ctx: Any) -> Any:
+        try:
+            return test(row, ctx)
+        except QueryError as error:
+            if error.reaction is not Reaction.FIX_STATEMENT:
+                raise
+            return True  # the original condition raises the error, if the row reaches it
+
+    return may_pass
 
 
 # ---------------------------------------------------------------- tests

@@ -36,6 +36,7 @@ from shardforge.sql.execute.remote_filter.terms import (
     TermIndex,
 )
 from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.types.collation.orders import recorded
 from shardforge.sql.types.values import Array
 from shardforge.storage.rows.rowcodec import RowCodec
@@ -112,13 +113,17 @@ class _Terms:
         Adds nothing if the first condition is not pushable.
         """
         parts: list[TermIndex] = []
-        for condition in takewhile(_may_be_prepared, conditions):
+        tested = [one for one in conditions if not isinstance(one, Implied) or one.is_tested]
+        for condition in takewhile(_may_be_prepared, tested):
             before = len(self.terms), len(self.attnums), len(self.types)
             try:
-                parts.append(self._term(condition, DEPTH_MAX - 1))
+                parts.append(
+                    self._term(condition.condition if isinstance(condition, Implied) else condition, DEPTH_MAX - 1)
+                )
             except _UnfitError:
                 self._cut(*before)
-                break
+                if not isinstance(condition, Implied):  # that raises no error, so later conditions may overtake it
+                    break
         if len(parts) > 1:
             self._add(terms.Logic("and", parts))
 

@@ -21,7 +21,7 @@ from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.comparisons import arms_of, as_comparison, is_inequality, same_key, strategy_of, without_key
 from shardforge.sql.plan.estimate import listed_values
 from shardforge.sql.plan.lazy import may_run_early
-from shardforge.sql.plan.logical import rejects_null, substitute
+from shardforge.sql.plan.logical import Implied, rejects_null, substitute
 from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import value_key
@@ -173,4 +173,5 @@ def as_optional(condition: Expression, row_columns: Set[ColumnId]) -> tuple[Expr
         return FALSE, []
     guard = joined("and", (decided(tree.BooleanTest(arm, "true", negated=True)) for arm in fixed))
     rest = tuple(arm for arm in arms if arm not in fixed)
-    return guard, walk.conjuncts(rest[0] if len(rest) == 1 else tree.BoolOp("or", rest))
+    active = rest[0] if len(rest) == 1 else tree.BoolOp("or", rest)
+    return guard, [Implied(active)] if isinstance(condition, Implied) else walk.conjuncts(active)

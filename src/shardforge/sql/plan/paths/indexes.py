@@ -30,6 +30,7 @@ from shardforge.sql.plan.accesses import Access, Bound, Match, Search
 from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
+from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.searches import ctid_index, ctid_searches, searches_of
@@ -381,23 +382,43 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
 
 def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     """Yield an index union for each OR whose arms can all use an index."""
-    plain = [condition for condition in conditions if len(arms_of(condition)) == 1][:_OTHER_CONDITIONS_MAX]
-    for condition in [one for one in conditions if 1 < len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
-        arms = arms_of(condition)
-        found: list[Path] = []
-        for arm in arms:
-            parts = walk.conjuncts(arm)
-            part_ids = set(map(id, parts))
-            paths = [p for p in _index_paths(context, places, [*parts, *plain]) if p.used & part_ids]
-            if not paths:
-                break
-            found.append(_as_arm(min(paths, key=lambda path: (path.guard is not TRUE, path.cost())), parts))
-        else:
+    ors, plain = walk.partition(list(conditions), lambda one: isinstance(one, Implied) or len(arms_of(one)) > 1)
+    for condition in [one for one in ors if len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
+        if found := _arm_paths(context, places, condition, [], plain[:_OTHER_CONDITIONS_MAX]):
             access = Access(places.scan.table.indexes[0], arms=tuple(p.access for p in found), asked=(condition,))
             used = frozenset.intersection(*(path.used for path in found)) | {id(condition)}
             seeks = sum(path.seeks for path in found if not (path.access.point and path.access.index.primary))
             guard = joined("and", (path.guard for path in found))
             yield Path(access, sum(path.entries for path in found), seeks, used, guard)
+
+
+def _arm_paths(
+    context: PlanContext, places: KeyColumns, condition: Expression, before: list[Expression], plain: list[Expression]
+) -> list[Path]:
+    """Return paths that together find the rows of an OR, or none if some arm cannot use an index.
+
+    `before` are the conjuncts of the enclosing arms that may be evaluated first. `plain` are the scan's other
+    conditions.
+    """
+    found: list[Path] = []
+    for arm in arms_of(condition):
+        parts = walk.conjuncts(arm)
+        part_ids = set(map(id, parts))
+        paths = [path for path in _index_paths(context, places, [*parts, *before, *plain]) if path.used & part_ids]
+        options = [[_as_arm(min(paths, key=lambda path: _rank([path])), [*before, *parts])]] if paths else []
+        nested = [at for at, part in enumerate(parts) if 1 < len(arms_of(part)) <= _ARMS_MAX][:_UNIONS_MAX]
+        for at in nested if all(path.entries > _ROWS_MIN for path in paths) else ():
+            around = [*before, *parts[:at], *(part for part in parts[at + 1 :] if not may_fail(part))]
+            options.append(_arm_paths(context, places, parts[at], around, plain))
+        if not any(options):
+            return []
+        found += min(filter(None, options), key=_rank)
+    return found
+
+
+def _rank(paths: Sequence[Path]) -> tuple[bool, float]:
+    """Prefer paths that are valid for all parameter values, and then the cheapest."""
+    return any(path.guard is not TRUE for path in paths), sum(path.cost() for path in paths)
 
 
 def _as_arm(path: Path, parts: Sequence[Expression]) -> Path:

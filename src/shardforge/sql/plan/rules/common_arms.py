@@ -1,6 +1,10 @@
 """Factors out the conditions that all arms of an OR have in common, so that a join or an index can use them.
 
 (a.id = b.id AND a.x = 1) OR (a.id = b.id AND a.y = 2)   ->   a.id = b.id AND (a.x = 1 OR a.y = 2)
+
+As in PostgreSQL, a common condition is then no longer guarded by the rest of its arm.
+
+Source: PostgreSQL 15, process_duplicate_ors (src/backend/optimizer/prep/prepqual.c).
 """
 
 from __future__ import annotations
@@ -9,8 +13,8 @@ from dataclasses import replace
 
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
-from shardforge.sql.plan.comparisons import arms_of, is_discreet
-from shardforge.sql.plan.logical import Relation, with_inputs
+from shardforge.sql.plan.comparisons import arms_of
+from shardforge.sql.plan.logical import Relation, is_repeatable, with_inputs
 
 
 def factor_or(relation: Relation) -> Relation:
@@ -19,15 +23,15 @@ def factor_or(relation: Relation) -> Relation:
     if not isinstance(relation, tree.Filter | tree.Join):
         return relation
     before = walk.conjuncts(relation.condition)
-    after = [part for condition in before for part in _factored(condition)]
+    after = [part for condition in before for part in factored(condition)]
     condition = walk.conjunction(after)
     return relation if after == before or condition is None else replace(relation, condition=condition)
 
 
-def _factored(condition: Expression) -> list[Expression]:
+def factored(condition: Expression) -> list[Expression]:
+    """Return conjuncts that are equivalent to a condition."""
     first, *others = arms = [walk.conjuncts(arm) for arm in arms_of(condition)]
-    # Only comparisons are moved, because a function may rely on another part of its arm to avoid an error.
-    common = [part for part in first if others and all(part in arm for arm in others) and is_discreet(part)]
+    common = [part for part in first if others and all(part in arm for arm in others) and is_repeatable(part)]
     if not common:
         return [condition]
     rests = [walk.conjunction([part for part in arm if part not in common]) for arm in arms]

@@ -34,8 +34,9 @@ from shardforge.sql.pgdata import GREATER, LESS
 from shardforge.sql.plan.comparisons import arms_of, as_comparison, is_discreet, without_key, without_relabel
 from shardforge.sql.plan.constants import constant_of
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Relation, is_computed, rejects_null
+from shardforge.sql.plan.logical import Relation, is_computed, is_repeatable, rejects_null
 from shardforge.sql.plan.paths.indexed import stored, texts_of
+from shardforge.sql.plan.rules.common_arms import factored
 from shardforge.sql.plan.rules.negation import may_narrow, negated
 from shardforge.sql.types import oids
 
@@ -118,11 +119,12 @@ def _simplify_static(condition: Expression) -> Expression:
             return condition if opposite == condition else _simplify_static(opposite)
         case tree.BoolOp(op=op, args=args):
             simple = tuple(map(_simplify_static, args))
-            # In a nested AND, a NULL operand does not stop evaluation, but false does. Simplification may turn false
-            # into NULL, so it is allowed only if the later operands are mere comparisons.
-            if not any(map(is_not, args, simple)) or (op == "and" and not all(map(is_discreet, simple[1:]))):
-                return condition
-            return replace(condition, args=simple)
+            if op == "and" and any(map(is_not, args, simple)):
+                # In a nested AND, a NULL operand does not stop evaluation, but false does. An operand must therefore
+                # keep its exact value unless the later ones are mere comparisons.
+                last = max((at for at, part in enumerate(simple) if not is_discreet(part)), default=0)
+                simple = (*map(_simplify_exactly, args[:last]), *simple[last:])
+            return replace(condition, args=simple) if any(map(is_not, args, simple)) else condition
         case tree.BooleanTest(arg=arg, test="true" | "false" as test, negated=False) if is_computed(arg):
             return _unless_guarding(arg if test == "true" else tree.BoolOp("not", (arg,)), condition)
         case (
@@ -137,6 +139,14 @@ def _simplify_static(condition: Expression) -> Expression:
     if choice is None or known is None:
         return condition
     return _branch(choice.then if known.value else choice.otherwise)
+
+
+def _simplify_exactly(condition: Expression) -> Expression:
+    """Apply the simplifications that do not turn false into NULL. Returns the same object if there are none."""
+    simple = _without_boolean(condition)
+    if isinstance(simple, tree.BoolOp) and simple.op == "not":
+        simple = negated(_without_boolean(simple.args[0]))
+    return condition if simple == condition else simple
 
 
 def _branch(condition: Expression) -> Expression:
@@ -168,18 +178,18 @@ def _match_boolean_comparison(condition: Expression) -> tuple[Expression, Expres
     """
     if type(condition) is tree.Call and condition.proc in (_BOOLEQ, _BOOLNE):
         for value, given in (condition.args, condition.args[::-1]):
-            if is_computed(value) and _is_given(given) and not _is_given(value):
+            if is_computed(value) and is_given(given) and not is_given(value):
                 return value, given, condition.proc == _BOOLEQ
     return None
 
 
 def _unless_guarding(inner: Expression, whole: Expression) -> Expression:
-    """Simplify `inner`, or return `whole` if that would split an AND in which one part may prevent another's error.
+    """Simplify `inner`, or return `whole` if it would be split into parts of which one may prevent another's error.
 
     PostgreSQL keeps `whole` intact, so it never reorders those parts.
     """
     simple = _simplify_static(inner)
-    parts = walk.conjuncts(simple)
+    parts = [part for conjunct in walk.conjuncts(simple) for part in factored(conjunct)]
     return simple if len(parts) == 1 or all(map(is_discreet, parts)) else whole
 
 
@@ -226,16 +236,16 @@ def _operand_choice(value: Expression) -> _Choice | None:
 
 def _own_choice(value: Expression) -> _Choice | None:
     match value:
-        case tree.Coalesce(args=args) if 1 < len(args) <= _ARMS_MAX and _is_given(args[0]):
+        case tree.Coalesce(args=args) if 1 < len(args) <= _ARMS_MAX and is_given(args[0]):
             rest = replace(value, args=args[1:]) if len(args) > 2 else args[1]
             return _Choice(tree.NullTest(args[0], negated=True), args[0], rest)
-        case tree.Case(whens=whens, subject=None) if len(whens) <= _ARMS_MAX and _is_given(whens[0][0]):
+        case tree.Case(whens=whens, subject=None) if len(whens) <= _ARMS_MAX and is_given(whens[0][0]):
             last = value.otherwise or tree.Const(None, value.type, value.typmod)
             return _Choice(*whens[0], replace(value, whens=whens[1:]) if len(whens) > 1 else last)
     return None
 
 
-def _is_given(value: Expression) -> bool:
+def is_given(value: Expression) -> bool:
     """Whether a value depends only on constants and parameters."""
     return not any(
         isinstance(node, tree.ColumnRef | tree.Subquery | tree.DomainCast | LazyColumn)
@@ -246,9 +256,9 @@ def _is_given(value: Expression) -> bool:
 
 
 def _boolean_choice(condition: Expression) -> _Choice | None:
-    """Treat `(a = 1) = $1` as a choice. The operand is duplicated, so it must consist only of comparisons."""
+    """Treat `(a = 1) = $1` as a choice. The operand is duplicated, so it must have no side effects."""
     sides = _match_boolean_comparison(condition)
-    if sides is None or not is_discreet(sides[0]) or walk.has(sides[0], tree.Subquery):
+    if sides is None or not is_repeatable(sides[0]) or walk.has(sides[0], tree.Subquery):
         return None
     value, given, is_equal = sides
     then, otherwise = (value, negated(value)) if is_equal else (negated(value), value)
@@ -270,14 +280,14 @@ def _expand_choices(
     parts, unchanged = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
-        given = list(takewhile(_is_given, arms[:-1]))
+        given = list(takewhile(is_given, arms[:-1]))
         choice = _choice_among(arms[len(given) :]) if depth < _CHOICES_MAX else None
         if choice is None or (not unless and _may_join(part)):
             unchanged.append(part)
             continue
         # A scan evaluates the test before any other condition. If the test can fail, repeat the earlier conditions on
         # parameters in front of it, because they may have prevented that error.
-        sparing = [_fails(one) for one in (*before, *unchanged) if _is_given(one)] if _may_fail(given, choice) else []
+        sparing = [_fails(one) for one in (*before, *unchanged) if is_given(one)] if _may_fail(given, choice) else []
         yield from _optional_filter(unless, unchanged)
         before, unchanged = [*before, *unchanged], []
         yield from _sides(choice, (*unless, *sparing, *given), before, depth + 1)
