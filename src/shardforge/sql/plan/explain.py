@@ -47,9 +47,11 @@ class _Explainer:
         self._text = Namer(self._names, shows_constants=audience.sees_constants)
 
     def _collect(self, node: nodes.Node) -> None:
-        """Add the names of the columns of catalog tables."""
+        """Add the names of the columns of catalog tables, and of the results of samples."""
         for child in nodes.children(node):
             self._collect(child)
+        if isinstance(node, nodes.Parameter) and isinstance(node.value, nodes.Apply) and not node.value.lazy:
+            self._names[node.value.columns[-1]] = "the sample in the InitPlan returns a row"
         if isinstance(node, nodes.VirtualTableScan):
             for column, position in zip(node.columns, node.positions, strict=True):
                 name = node.table.columns[position].name if position >= 0 else "tableoid"
@@ -98,8 +100,8 @@ class _Explainer:
                     yield f"CTE {cte.label}", cte.plan
                     if cte.step is not None:
                         yield "Recursive step", cte.step
-            case nodes.Parameter(input=inner, value=nodes.Apply(plan=plan)):
-                yield from (("", inner), ("InitPlan", plan))
+            case nodes.Parameter(input=inner, value=nodes.Apply(input=arguments, plan=plan)):
+                yield from (("", inner), ("SubPlan" if arguments.columns else "InitPlan", plan))
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
                 yield from (("", then), (f"Unless {self._text.of(guard)}", otherwise))
             case nodes.Choice(plans=(first, second), budget=budget):

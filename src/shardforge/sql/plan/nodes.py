@@ -220,7 +220,7 @@ class Apply(Node):
 
 @plan_node
 class Parameter(Node):
-    """Passes the input's rows through. `value` is a lazy one-row Apply whose column the input can reference."""
+    """Passes the input's rows through. `value` is a one-row Apply whose last column the input can reference."""
 
     input: Node
     value: Node

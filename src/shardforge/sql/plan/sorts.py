@@ -2,14 +2,19 @@
 
 Under a LIMIT, a walk is fast unless joins or filters drop most of its rows. If the estimates cannot rule that out, the
 plan keeps both as *rivals* in a `nodes.Choice`, which alternates between them at run time.
+
+A join can also get its order by sorting its first table, and then join only the rows that the LIMIT needs. If it drops
+most of them, joining first is better, because few rows remain to be sorted. Both plans read that whole table, so
+alternating between them would waste too much. The join runs on a *sample* of the table instead, which decides.
 """
 
 from __future__ import annotations
 
 import math
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
+from shardforge import limits
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import costs, nodes, steps
@@ -22,10 +27,18 @@ from shardforge.sql.plan.paths.nearest import with_nearest
 from shardforge.sql.plan.paths.nearest_vectors import searches_first
 from shardforge.sql.plan.paths.partitions import limit_each_partition
 from shardforge.sql.plan.postponing import postponed
+from shardforge.sql.types import oids
 
 _WALK_BONUS: Final = 1.5
 """A walk is preferred up to this multiple of a sort's estimated cost, because a sort always reads all rows."""
 _BUDGET_MIN: Final = 1000
+SAMPLED_ROWS_MIN: Final = limits.declare(__name__, "SAMPLED_ROWS_MIN", 1_000, small=10)
+"""Sorting fewer rows than this costs too little to justify a sample."""
+_SAMPLE_SHARE_MAX: Final = 1 / 16
+_SAMPLE_HITS: Final = 4
+"""The number of rows that the join should return for a sample, if both plans are equally good."""
+_KEPT_SHARE_MAX: Final = 0.25
+"""A join that keeps more than this share of its first table's rows is never run before the sort."""
 
 
 def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> Node:
@@ -47,8 +60,9 @@ def plan_limit(context: PlanContext, limit: tree.Limit, want: Requirements) -> N
     if _keeps_first_row(limit) and _is_one_key(below) and "single_rows" not in context.off:
         return below
     if limit.offset is None and not ties and isinstance(below, nodes.Project) and _should_postpone(below):
-        return steps.projected(_limited(limit, below.input, ()), tuple(zip(below.columns, below.outputs, strict=True)))
-    return _limited(limit, below, ties)
+        outputs = tuple(zip(below.columns, below.outputs, strict=True))
+        return steps.projected(_limited(limit.limit, None, below.input, ()), outputs)
+    return _limited(limit.limit, limit.offset, below, ties)
 
 
 def _should_postpone(project: nodes.Project) -> bool:
@@ -56,8 +70,8 @@ def _should_postpone(project: nodes.Project) -> bool:
     return costs.evaluation(project.outputs) > 0 and not walk.is_volatile(project.outputs)
 
 
-def _limited(limit: tree.Limit, below: Node, ties: tuple[tree.SortKey, ...]) -> Node:
-    skipped, count = rows_in(limit.offset, 0.0), rows_in(limit.limit, math.inf)
+def _limited(limit: Expression | None, offset: Expression | None, below: Node, ties: tuple[tree.SortKey, ...]) -> Node:
+    skipped, count = rows_in(offset, 0.0), rows_in(limit, math.inf)
     return nodes.Limit(
         columns=below.columns,
         rows=max(min(below.rows - skipped, count), 1.0),
@@ -65,8 +79,8 @@ def _limited(limit: tree.Limit, below: Node, ties: tuple[tree.SortKey, ...]) -> 
         startup=cost_of_first(below, skipped),
         cost=cost_of_first(below, skipped + count),
         input=below,
-        limit=limit.limit,
-        offset=limit.offset,
+        limit=limit,
+        offset=offset,
         ties=ties,
     )
 
@@ -132,11 +146,21 @@ def _choose_walk_or_sort(
     """Choose the walk or the sort, or return a `Choice` of both if the estimates cannot decide."""
     walk_cost = cost_of_first(walking, want.rows)
     prefers_walk = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
-    first, above = walking if prefers_walk else sorting, _above_walk(walking)
+    first, (above, start) = walking if prefers_walk else sorting, _above_walk(walking)
     if top is None or not above or "rival_plans" in context.off:
         return first
-    is_safe = walking.cost <= sorting.cost * _WALK_BONUS or not any(map(_drops_rows, above))
-    if (prefers_walk and is_safe) or not is_repeatable(source) or walk.has(source, tree.CteScan):
+    drops_rows = any(map(_drops_rows, above))
+    if isinstance(start, nodes.Sort):
+        if not drops_rows or start.rows < SAMPLED_ROWS_MIN or start.top is not None:
+            return first
+        if sorting.cost >= walking.cost or sorting.cost * _WALK_BONUS <= walking.startup:
+            return walking if sorting.cost >= walking.cost else sorting
+        # Groups and windows might fail on a part of their rows.
+        if _may_repeat(source) and not any(isinstance(node, nodes.Aggregate | nodes.Window) for node in above):
+            return _by_sample(context, walking, sorting, start, want, first)
+        return walking if walk_cost <= sorting.cost else sorting
+    is_safe = walking.cost <= sorting.cost * _WALK_BONUS or not drops_rows
+    if (prefers_walk and is_safe) or not _may_repeat(source):
         return first
     other = steps.with_columns(sorting if prefers_walk else walking, columns := _shared(walking, sorting))
     return nodes.Choice(
@@ -147,6 +171,52 @@ def _choose_walk_or_sort(
         budget=max(round(max(min(walk_cost, sorting.cost) * 2, _min_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
         **steps.streaming(first),
     )
+
+
+def _may_repeat(source: object) -> bool:
+    """Whether two plans may both read a relation."""
+    return is_repeatable(source) and not walk.has(source, tree.CteScan)
+
+
+def _by_sample(
+    context: PlanContext, sorts_first: Node, joins_first: Node, sort: nodes.Sort, want: Requirements, likely: Node
+) -> Node:
+    """Build a plan that runs `sorts_first` if its join keeps enough of a sample of the rows that `sort` would read."""
+    join_cost = (sorts_first.cost - sorts_first.startup) / sort.rows
+    # The plans cost the same if the join keeps this share, because `sorts_first` joins `want.rows / share` rows.
+    share = min(max(want.rows, 1.0) * join_cost / max(joins_first.cost - sorts_first.startup, 1.0), _KEPT_SHARE_MAX)
+    size = math.ceil(min(_SAMPLE_HITS / share, sort.rows * _SAMPLE_SHARE_MAX))
+
+    def unsorted(node: Any) -> Any:
+        """Copy the plan, so that EXPLAIN ANALYZE counts its rows separately, and replace the sort by the sample."""
+        if node is sort:
+            return replace(_rows_of(walk.transformed(sort.input, unsorted), size, 0), cleared=sort.cleared)
+        return node if not isinstance(node, Node) else None if nodes.children(node) else replace(node)
+
+    test = _rows_of(walk.transformed(sorts_first, unsorted), 1, max(round(size * share) - 1, 0))
+    cost, column = cost_of_first(sort.input, size) + size * join_cost, context.ids.take()
+    is_enough = nodes.Apply(
+        columns=(column,),
+        rows=1.0,
+        startup=cost,
+        cost=cost,
+        input=nodes.ValuesScan(columns=(), rows=1.0, lists=((),)),
+        plan=replace(test, startup=cost, cost=cost),
+        kind="exists",
+        test=None,
+        outer=(),
+        lazy=False,
+        reached=None,
+        pure=True,
+    )
+    columns = _shared(sorts_first, joins_first)
+    either = steps.branched([(tree.ColumnRef(column, oids.BOOL), sorts_first)], joins_first, columns)
+    return nodes.Parameter(columns=columns, input=either, value=is_enough, **steps.streaming(likely))
+
+
+def _rows_of(node: Node, count: int, skipped: int) -> Node:
+    offset = tree.Const(skipped, oids.INT8) if skipped else None
+    return _limited(tree.Const(count, oids.INT8), offset, node, ())
 
 
 def _min_cost(node: Node) -> float:
@@ -173,15 +243,15 @@ def _shared(one: Node, other: Node) -> tuple[tree.ColumnId, ...]:
     return tuple(column for column in one.columns if column in other.columns)
 
 
-def _above_walk(node: Node) -> list[Node]:
-    """Return the joins, filters and groupings above the scan that provides a plan's order. Empty if no scan does.
+def _above_walk(node: Node) -> tuple[list[Node], Node]:
+    """Return the joins, filters and groupings above the scan or sort that provides a plan's order, and that node.
 
     Without such nodes no `Choice` is needed, because a scan can switch to another index by itself (`nodes.Race`).
     """
     above: list[Node] = []
-    while not isinstance(node, nodes.TableScan | nodes.Race | nodes.Branch):
-        if isinstance(node, nodes.Limit | nodes.Sort | nodes.Choice) or not nodes.children(node):
-            return []
+    while not isinstance(node, nodes.TableScan | nodes.Race | nodes.Branch | nodes.Sort):
+        if isinstance(node, nodes.Limit | nodes.Choice) or not nodes.children(node):
+            return [], node
         if isinstance(node, nodes.NestedLoop) and steps.is_single(node.left):
             node = node.right
             continue
@@ -190,7 +260,7 @@ def _above_walk(node: Node) -> list[Node]:
         if not isinstance(node, nodes.Project | nodes.TieSort | nodes.Apply | nodes.Parameter | nodes.Materialize):
             above.append(node)
         node = nodes.children(node)[0]
-    return above
+    return above, node
 
 
 def _drops_rows(node: Node) -> bool:

@@ -67,5 +67,5 @@ class Parameter(Prelude):
         finally:
             cursor.close()
         assert rows is not None, "its plan has one row"
-        run.outer[self._value.columns[0]] = rows[0][0]
+        run.outer[self._value.columns[-1]] = rows[0][-1]
         return self._source.open(run)
