@@ -117,8 +117,16 @@ class Step:
         parts = (self._item.relation, *self._conditions)
         key, known = tuple(map(id, parts)), self._context.sought
         if key not in known:
-            known[key] = parts, push_into(self._item.relation, self._conditions)
+            late, early = walk.partition(self._conditions, self._needs_partner)
+            known[key] = parts, push_into(self._item.relation, [*early, *late])
         return known[key][1]
+
+    def _needs_partner(self, condition: Expression) -> bool:
+        """Whether a condition may fail, and a hash join would evaluate it only for rows whose keys are equal."""
+        used, own = walk.references(condition), self._item.columns
+        if is_discreet(condition) or used <= own or used.isdisjoint(own):
+            return False
+        return not equal_pairs([condition], used - own, used & own)[0]
 
     def _rows(self, left: Node) -> float:
         matches = self._partners

@@ -4,7 +4,8 @@
     ->   SELECT CASE WHEN kind = 'num' THEN val::int END FROM (SELECT kind, val FROM t) q
 
 Without the move, `val::int` would be computed, and could fail, for rows of other kinds. An output that a condition
-needs for every row is not moved, because predicate pushdown later moves the condition down to it.
+needs for every row is not moved, because predicate pushdown later moves the condition down to it. That does not hold on
+the nullable side of an outer join, where the condition may see only the rows that have a partner.
 
 Source: PostgreSQL 15, pull_up_simple_subquery (src/backend/optimizer/prep/prepjointree.c).
 """
@@ -126,6 +127,8 @@ class _Raising:
     def __init__(self, whole: Any) -> None:
         self._uses = Counter(node.column for node in walk.nodes(whole) if isinstance(node, tree.ColumnRef))
         self.staying: set[ColumnId] = set()
+        self._tested: set[ColumnId] = set()
+        """The columns that a condition needs for every row. They stay too."""
 
     def everywhere(self, value: Any) -> Any:
         """Apply the rule to any part of a tree. A relation keeps its columns."""
@@ -143,7 +146,7 @@ class _Raising:
         """Pull the movable outputs out of a relation. `nullable` means that an outer join above may NULL-extend it."""
         yield_point()
         if isinstance(relation, tree.Filter | tree.Join):
-            self.staying |= walk.references(_always_reached(tuple(walk.conjuncts(relation.condition))))
+            self._tested |= walk.references(_always_reached(tuple(walk.conjuncts(relation.condition))))
         match relation:
             case tree.Project():
                 return self._project(self._over(relation, nullable=False)[0], nullable=nullable)
@@ -155,20 +158,27 @@ class _Raising:
             case tree.Join(kind=kind):
                 if relation.lateral:  # the lateral side would recompute an output for each of its rows
                     self.staying |= walk.references(relation.right) & set(columns_of(relation.left))
-                left, of_left = self.taken(relation.left, nullable=nullable or kind in ("right", "full"))
-                right, of_right = self.taken(relation.right, nullable=nullable or kind in ("left", "full"))
+                left, of_left = self._side(relation.left, is_padded=kind in ("right", "full"), nullable=nullable)
+                right, of_right = self._side(relation.right, is_padded=kind in ("left", "full"), nullable=nullable)
                 values = of_left | of_right
                 return replace(
                     relation, left=left, right=right, condition=self._substitute_outputs(relation.condition, values)
                 ), values
         return self.everywhere(relation), {}
 
+    def _side(self, side: Relation, *, is_padded: bool, nullable: bool) -> tuple[Relation, Outputs]:
+        """Pull the movable outputs out of one side of a join. `is_padded` means that this join NULL-extends it."""
+        if is_padded:
+            self._tested.difference_update(columns_of(side))
+        return self.taken(side, nullable=nullable or is_padded)
+
     def _raise_above_barrier(self, barrier: tree.AllowedRows) -> Relation:
         """Compute outputs only after a security barrier's conditions, because an error could quote a hidden row."""
-        outer_staying, self.staying = self.staying, set()
-        self._uses.update(outer_staying - self._uses.keys())  # RETURNING is not counted among the uses
+        outer = self.staying, self._tested
+        self._uses.update(self.staying - self._uses.keys())  # RETURNING is not counted among the uses
+        self.staying, self._tested = set(), set()
         inner, values = self.taken(barrier.input, nullable=False)
-        self.staying = outer_staying
+        self.staying, self._tested = outer
         allowed = replace(barrier, input=inner)
         used = tuple((column, value) for column, value in values.items() if self._uses[column])
         return tree.Project(allowed, (*pass_through(columns_of(inner)), *used)) if used else allowed
@@ -201,6 +211,6 @@ class _Raising:
         return replace(project, outputs=tuple(outputs.items())), values
 
     def _may_move(self, column: ColumnId, value: Expression) -> bool:
-        if column in self.staying or not is_computed(value) or not is_declared_pure(value):
+        if column in self.staying or column in self._tested or not is_computed(value) or not is_declared_pure(value):
             return False
         return self._uses[column] * sum(1 for _ in walk.nodes(value)) <= _COPIED_MAX
