@@ -293,7 +293,11 @@ class Builder:
         )
 
     def _parameter(self, parameter: logical.Parameter, want: Requirements) -> Node:
-        one = nodes.ValuesScan(columns=(), rows=1.0, lists=((),))
+        arguments = tuple(column for column, _ in parameter.arguments)
+        for column, source in parameter.arguments:
+            self.estimates.alias(column, tree.ColumnRef(source, 0))
+        # This row only gives the arguments their positions. Each use supplies the values.
+        one = nodes.ValuesScan(columns=arguments, rows=1.0, lists=((tree.Const(None, 0),) * len(arguments),))
         value = self._apply(one, logical.Apply(None, parameter.column, parameter.subquery, lazy=True))
         below = self.build(parameter.input, want)
         figures = steps.streaming(below)

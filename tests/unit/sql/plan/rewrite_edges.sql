@@ -125,3 +125,28 @@ SELECT id, (SELECT count(*) FROM b LEFT JOIN c USING (id) WHERE a.x = 1 OR c.x =
 SELECT id FROM a WHERE x = 1 AND y > (SELECT min(y) FROM b WHERE b.id = a.id) OR x IS NULL OR x = 2
 SELECT id FROM a WHERE x = 0 OR CASE WHEN 1 > 0 THEN 6 / x = 3 ELSE true END OR y = coalesce(NULL, y)
 WITH w AS (SELECT x, unnest(tags) AS tag FROM a) SELECT id, (SELECT count(*) FROM w WHERE w.x = b.x AND tag = 1) FROM b
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND EXISTS (SELECT FROM c WHERE c.x = a.x AND c.y > b.y)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.x = b.x AND NOT EXISTS (SELECT FROM c WHERE c.x = a.y AND c.y = b.y)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND a.x IN (SELECT x FROM c WHERE c.y >= b.y)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (a.x, b.y) NOT IN (SELECT x, y FROM c WHERE x + y > 0)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT max(x) FROM c WHERE y = a.y) < (SELECT b.x)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT a.x + b.x) > ALL (SELECT y FROM c WHERE x = a.y)
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND CASE WHEN b.x > 0 THEN (SELECT a.id / b.x) > 3 END
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT nextval('calls') + a.id - b.id) % 1 = 0 UNION ALL SELECT 0, nextval('calls')
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT a.x < b.x) WHERE a.id < 9
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT a.x < b.x) WHERE a.y = 1 AND b.x > 2
+SELECT a.id, b.id, c.id FROM a FULL JOIN b ON a.id = b.id AND (SELECT a.x < b.x) FULL JOIN c ON c.id = b.id AND (SELECT c.x < a.y)
+SELECT l.s, r.s FROM (SELECT id, x + 1 s FROM a) l FULL JOIN (SELECT id, y s FROM b) r ON l.id = r.id AND (SELECT l.s > r.s)
+SELECT id, (SELECT count(*) FROM b FULL JOIN c ON b.id = c.id AND (SELECT b.x + c.x > a.x)) FROM a WHERE id < 9
+SELECT id FROM a WHERE EXISTS (SELECT FROM b FULL JOIN c ON b.id = c.id AND (SELECT b.x > c.x) WHERE c.y = a.id AND b.id IS NULL)
+SELECT g.id, b.id FROM guarded g FULL JOIN b ON g.id = b.id AND (SELECT leak(g.x) AND b.x > 2)
+SELECT g.id, b.id FROM guarded g FULL JOIN b ON g.id = b.id AND g.y < (SELECT 7 / g.x + b.x) WHERE b.id < 9 AND g.id > 0
+SELECT a.id, b.id FROM a FULL JOIN b ON a.id = b.id AND EXISTS (WITH w AS MATERIALIZED (SELECT a.x) SELECT FROM w WHERE x < b.x)
+MERGE INTO b USING a ON a.id = b.id AND (SELECT a.x < b.x) WHEN MATCHED THEN UPDATE SET y = 9 WHEN NOT MATCHED BY SOURCE THEN DELETE; SELECT * FROM b -- BY SOURCE is newer
+SELECT o.id, q FROM (VALUES (1), (2), (99)) o (id) LEFT JOIN (SELECT id, 12 / x q FROM a) v USING (id) WHERE q IS NULL OR q > 6
+SELECT o.id, q FROM (VALUES (1), (2), (99)) o (id) LEFT JOIN (SELECT id, 12 / x q FROM a) v ON v.id + 0 = o.id AND q > o.id
+SELECT o.id, q FROM (SELECT id + 0 id, 12 / x q FROM a) v RIGHT JOIN (VALUES (1), (2)) o (id) ON v.id = o.id WHERE coalesce(q, 0) < 9
+SELECT o.id FROM (VALUES (1), (2)) o (id) LEFT JOIN (SELECT * FROM (SELECT id, 12 / x q FROM a) u) v ON v.id + 0 = o.id AND q > o.id
+SELECT o.id, q FROM (VALUES (2), (3)) o (id) LEFT JOIN (SELECT id, 12 / tags[1] q FROM a) v ON v.id + 0 = o.id + 8 AND o.id = 2 AND q > o.id
+SELECT o.id, q FROM (VALUES (1), (2)) o (id) LEFT JOIN ((SELECT id, 12 / x q FROM a) v JOIN b USING (id)) ON v.id + 0 = o.id AND q > o.id
+SELECT o.id, p.id FROM (VALUES (1), (2)) o (id) LEFT JOIN (SELECT id, 12 / x q FROM a) v ON v.id + 0 = o.id LEFT JOIN b p ON p.id = q

@@ -103,6 +103,8 @@ def _column(expression: tree.ColumnRef, layout: Layout) -> Function:
 @compiles(LazyColumn)
 def _lazy_column(expression: LazyColumn, layout: Layout) -> Function:
     column, ticket = expression.ref.column, _column(expression.ref, layout)
+    if args := [compile_expression(arg, layout) for arg in expression.args]:
+        return lambda row, ctx: ctx.subqueries[column].call(tuple([arg(row, ctx) for arg in args]), ctx)
     shared = expression.shared
     return lambda row, ctx: ctx.subqueries[column].value(ticket(row, ctx), ctx, shared)
 

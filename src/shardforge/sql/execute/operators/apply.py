@@ -311,6 +311,10 @@ class _TicketEvaluator:
         """Announce the next tickets, which are the last values of these rows."""
         self._batch = batch
 
+    def call(self, arguments: Row, run: Run) -> Any:
+        """Return the subquery's value for a row that an expression has built, in place of one from the source."""
+        return self.value(self._apply.ticket(arguments, run), run, shared=False)
+
     def value(self, ticket: Row, run: Run, shared: bool) -> Any:
         """Return the subquery's value for a ticket. If `shared`, repeated uses for one row get the same value."""
         apply, subquery = self._apply, self._subquery

@@ -6,6 +6,7 @@ An `Apply` is a node that runs a subquery for each input row, and adds its value
     WHERE NOT EXISTS (...)                                    ->  anti join
     WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (in a condition, NULL is false)
     WHERE (a, b) IN (SELECT c, d ...)                         ->  semi join on a = c AND b = d
+    FULL JOIN ... ON (SELECT ... both sides ...)              ->  Parameter above the join, called with each pair
     anything else                                             ->  Apply below the node, referenced as a column
 
 The innermost subquery is converted first, so that it does not prevent the conversion of the enclosing ones
@@ -22,7 +23,6 @@ from collections.abc import Callable, Hashable
 from dataclasses import replace
 from typing import Any
 
-from shardforge.errors import unsupported
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import observable, sees
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -33,6 +33,7 @@ from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, le
 from shardforge.sql.plan.logical import (
     Apply,
     ColumnIds,
+    Parameter,
     Relation,
     columns_of,
     defined,
@@ -41,6 +42,7 @@ from shardforge.sql.plan.logical import (
     is_pure,
     is_repeatable,
     pass_through,
+    substitute,
     with_inputs,
 )
 
@@ -192,15 +194,20 @@ class _Extraction:
             preserved, other = (left, right) if join.kind == "left" else (right, left)
             result = tree.Join("left", preserved, self._filter(other, [*plain, *nested]), None, lateral=True)
         else:
+            called: list[Parameter] = []
             for part in nested:
                 if join.kind == "left" and (reduced := self._semi_join_nullable_side(part, left, right)) is not None:
                     right = reduced
                 elif join.kind == "right" and (reduced := self._semi_join_nullable_side(part, right, left)) is not None:
                     left = reduced
+                elif _references_both(part, left, right):
+                    plain.append(self._with_calls(part, set(before), called))
                 else:
                     condition, left, right = self._beside(part, left, right)
                     plain.append(condition)
             result = replace(join, left=left, right=right, condition=walk.conjunction(plain))
+            for parameter in reversed(called):  # a subquery's test may use an earlier one, which must enclose it
+                result = replace(parameter, input=result)
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in before))
 
     def _semi_join_nullable_side(self, part: Expression, preserved: Relation, other: Relation) -> Relation | None:
@@ -213,14 +220,32 @@ class _Extraction:
 
         They must reference one side only. They are made lazy, so that they run only when a pair of rows is tested.
         """
-        used = _outer_columns(part)
-        if not used & set(columns_of(right)):
+        if _outer_columns(part).isdisjoint(columns_of(right)):
             condition, left = self.over(part, left, (UNTOLD,))
-        elif not used & set(columns_of(left)):
-            condition, right = self.over(part, right, (UNTOLD,))
         else:
-            raise unsupported("a subquery over both sides of an outer join in its condition")
+            condition, right = self.over(part, right, (UNTOLD,))
         return condition, left, right
+
+    def _with_calls(self, value: Any, joined: set[ColumnId], called: list[Parameter]) -> Any:
+        """Replace the subqueries in a full join's condition by calls, which pass the `joined` columns that they use.
+
+        Neither side can hold such a subquery, and neither can be rerun for each row of the other. The parameters that
+        define the subqueries are appended to `called`, without their inputs.
+        """
+
+        def change(node: Any) -> Any:
+            if not isinstance(node, tree.Subquery):
+                return None
+            subquery = replace(self._subquery(node), test=self._with_calls(node.test, joined, called))
+            refs = (one for one in walk.nodes(subquery) if isinstance(one, tree.ColumnRef) and one.column in joined)
+            args = {one.column: one for one in refs}
+            own = {column: self._ids.take() for column in args}
+            subquery = substitute(subquery, {column: tree.ColumnRef(own[column], 0) for column in args})
+            ref = tree.ColumnRef(self._ids.take(), node.type, node.typmod)
+            called.append(Parameter(None, ref.column, subquery, tuple((own[column], column) for column in args)))
+            return replace(_lazy_column(ref, node, effects_of(node), shared=False), args=tuple(args.values()))
+
+        return _each(value, change)
 
     # ---- conditions ------------------------------------------------------------------------------
 
