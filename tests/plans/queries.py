@@ -166,9 +166,10 @@ class Queries:
         if dice.chance(20):
             on += f" AND {conditions.between(dice.choice(body.sources), right, dice.choice(['=', '=', '<', '<>']))}"
         if dice.chance(30):
-            plain = kind == "FULL JOIN" or dice.chance(85)
-            more = conditions.some(dice.choice([left, right, right])) if plain else self._condition(joined, scope)
-            on += f" AND {more}"
+            more = conditions.some(dice.choice([left, right, right])) if dice.chance(85) else None
+            on += f" AND {more or self._condition(joined, scope)}"
+        if self._may_nest(joined, scope) and dice.chance(35 if kind == "FULL JOIN" else 3):
+            on += f" AND {self._test_of_both(left, right, scope.budget // max(joined.rows, 1))}"
         if kind == "CROSS JOIN" and is_small:
             tests.append(on)
             return joined._replace(text=f"{body.text} CROSS JOIN {text}", rows=max(pairs, joined.rows))
@@ -202,7 +203,19 @@ class Queries:
             return f"{dice.maybe(15, 'NOT ')}({either})" if dice.chance(22) else test
         if len(body.sources) > 1 and dice.chance(10):
             return f"({self._conditions.some(source)} OR {self._conditions.some(dice.choice(body.sources))})"
+        if len(body.sources) > 1 and dice.chance(20):
+            return self._across(source, body)
         return self._conditions.some(source)
+
+    def _across(self, source: Source, body: Body, depth: int = 0) -> str:
+        """An OR over several relations, all of whose arms restrict `source`."""
+        dice, some, arms = self._dice, self._conditions.some, []
+        for _ in range(dice.choice([2, 2, 3])):
+            own = self._across(source, body, 1) if not depth and dice.chance(15) else some(source, 1)
+            parts = [own, *[some(dice.choice(body.sources), 2)] * dice.chance(65)]
+            arms.append(" AND ".join(dice.sample(parts, len(parts))))
+        optional = [f"{self._conditions.value(source, PLAIN['a'], nulls=30)} IS NULL"] * dice.chance(15)
+        return f"({' OR '.join([*optional, *arms])})"
 
     # ---- subqueries ------------------------------------------------------------------------------
 
@@ -230,6 +243,15 @@ class Queries:
             f"(SELECT count(*) {inner.text}) {dice.choice(['= 0', '> 1'])}": 5,
         }
         return dice.choices(list(forms), list(forms.values()))[0]
+
+    def _test_of_both(self, left: Source, right: Source, budget: int) -> str:
+        """A subquery that refers to both sides of a join."""
+        dice, between, inner = self._dice, self._conditions.between, self._stored(budget)
+        body = f"FROM {inner.table.name} {inner.alias} WHERE {between(left, inner)}"
+        if dice.chance(60):
+            return f"{dice.maybe(40, 'NOT ')}EXISTS (SELECT 1 {body} AND {between(right, inner, dice.choice('=<>'))})"
+        ours, theirs = self._conditions.partners(right, inner)
+        return f"{ours} {dice.choice(['IN', 'NOT IN', '< ANY'])} (SELECT {theirs} {body})"
 
     def _nested_test(self, outer: list[Source], budget: int, levels: int) -> str:
         """EXISTS or IN with more of them inside. Each level may refer to any of the `outer` ones, its parent last."""
