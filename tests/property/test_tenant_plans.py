@@ -282,7 +282,7 @@ def test_each_field_of_a_statement_is_known_to_its_copies():
     """A new field must be bound in `tenant_plans._prepared`, or must keep a statement from being offered."""
     own = "statement columns executable dependencies locks needs"
     same = "kind parameter_types declared_types parameter_domains cell_readers reads part tally calls_see_writes"
-    of_one_use = "by_sql constants origin miss gathered known_route is_chosen chosen_for"
+    of_one_use = "by_sql constants origin miss gathered known_route is_chosen is_pruned chosen_for"
     never_offered = "variables steps later_free outline"
     assert {one.name for one in fields(Prepared)} == set(f"{own} {same} {of_one_use} {never_offered}".split())
 

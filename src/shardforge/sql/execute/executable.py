@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from shardforge.sql.execute.adaptive.branches import GuardTests
 from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import (
@@ -91,6 +92,8 @@ class Executable:
 
         Such a plan only describes the statement, and cannot run.
         """
+        self.guards: GuardTests | None = None if plan.open_guards is None else GuardTests(plan.open_guards.guards)
+        """Set if a variant of the plan should run instead for some values."""
         self.precautions: Precautions = precautions_for(plan.root) if like is None else like[0].precautions
         wrap = None if counters is None else counters.wrap
         compiler = Compiler(wrap, fast_paths=fast_paths, singly=self.precautions.singly)

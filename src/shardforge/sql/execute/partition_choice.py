@@ -22,7 +22,7 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept, any_has_own_actions, partition_map, root_of
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Table
+from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.partitioning import PartitionMap, Test
 from shardforge.sql.catalog.replication.publishing import publications
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -30,17 +30,13 @@ from shardforge.sql.execute.dml.triggers import UPDATE, has_before
 from shardforge.sql.execute.expressions import compile_expression
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.rows import may_wait
-from shardforge.sql.plan.counterpart import Counterpart
+from shardforge.sql.plan.guards import can_evaluate_early, may_change_settings, may_read_settings
 from shardforge.sql.plan.logical import substitute
 from shardforge.sql.plan.partition_scans import Chosen, Reading, unexpanded_scans
 from shardforge.sql.plan.paths.partitions import key_terms, listed
 from shardforge.sql.plan.paths.terms import column_terms
-from shardforge.sql.types import oids
 
 _UNKNOWN: Final = object()
-_OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.ListedRows, tree.RowFact, tree.DomainCast)
-"""Expression types that need a row or can run a query, and so cannot be evaluated in advance."""
-_TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
 
 type Names = tuple[str, ...]
 """The column names of a partition key, with "" for an expression. Column numbers differ between tree levels."""
@@ -53,10 +49,10 @@ class _Value:
 
     def __init__(self, expression: Expression) -> None:
         parts = list(walk.nodes(expression))
-        is_early = not may_wait(expression) and all(map(_can_evaluate_early, parts))
+        is_early = not may_wait(expression) and all(map(can_evaluate_early, parts))
         self._function = compile_expression(expression, {}) if is_early else None
         self._has_parameters = any(type(part) is tree.Param for part in parts)
-        self._reads_settings = any(map(_may_read_settings, parts))
+        self._reads_settings = any(map(may_read_settings, parts))
 
     def of(self, given: Parameters, *, has_parameters: bool, is_steady: bool) -> Any:
         """Return the value, or _UNKNOWN. `is_steady` means that the statement cannot change session settings."""
@@ -68,19 +64,6 @@ class _Value:
             return self._function((), given)
         except DatabaseError:  # the statement itself raises the error if it reaches this expression
             return _UNKNOWN
-
-
-def _can_evaluate_early(part: object) -> bool:
-    if isinstance(part, tree.Call) and part.volatile != "i":
-        return not part.retset and (part.type in _TIMES or part.name == "current_setting")
-    return not isinstance(part, _OF_A_RUN)
-
-
-def _may_read_settings(part: object) -> bool:
-    if isinstance(part, tree.Call):
-        is_now = part.type == oids.TIMESTAMPTZ and not part.args
-        return part.volatile != "i" and not is_now
-    return isinstance(part, (tree.IoCast, Counterpart))
 
 
 type _Values = Callable[[_Value], Any]
@@ -159,7 +142,7 @@ class PartitionChoice:
     def __init__(self, bound: tree.BoundStatement, readings: Sequence[Reading]) -> None:
         """`bound` is the statement, with its scans numbered. `readings` lists where its plan reads each scan."""
         parts = list(walk.nodes(bound))
-        self._settings_are_stable = not any(map(_may_change_settings, parts))
+        self._settings_are_stable = not any(map(may_change_settings, parts))
         self._read = [part.table for part in parts if type(part) is tree.Scan]
         self._scanned = {scan.spread: scan.table for scan in unexpanded_scans(parts)}
         self._conditions = [_Conditions(reading) for reading in readings]
@@ -243,12 +226,6 @@ def _attnums(table: Table) -> dict[str, int]:
 
 def _frozen(found: Mapping[int, Found]) -> dict[int, Kept]:
     return {key: {oid: frozenset(below) for oid, below in levels.items()} for key, levels in found.items()}
-
-
-def _may_change_settings(part: object) -> bool:
-    if isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
-        return bool(part.table.triggers)
-    return isinstance(part, tree.Call) and (part.name == "set_config" or part.proc >= FIRST_USER_OID)
 
 
 def _new_rows(change: tree.Insert | tree.Update | tree.Delete) -> list[dict[str, Expression]]:

@@ -29,6 +29,7 @@ from shardforge.sql.plan.costs import ALL, Requirements
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS, Estimates, function_rows
 from shardforge.sql.plan.given import returning_plan, tests_plan, with_conflict
 from shardforge.sql.plan.groups import plan_aggregate, plan_distinct, through
+from shardforge.sql.plan.guards import Guards
 from shardforge.sql.plan.hashed_exists import hashed_exists
 from shardforge.sql.plan.joins.effects import effects_in
 from shardforge.sql.plan.joins.search import plan_join
@@ -37,7 +38,6 @@ from shardforge.sql.plan.logical import ColumnIds, Relation, columns_of, free_co
 from shardforge.sql.plan.materialize import materialize_independent
 from shardforge.sql.plan.nested_sets import one_set_deep
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.optional_joins import variants_of
 from shardforge.sql.plan.paths.barrier_keys import BarrierKeys
 from shardforge.sql.plan.paths.indexes import KnownPaths
 from shardforge.sql.plan.paths.partitions import is_empty
@@ -69,14 +69,19 @@ class Builder:
     """Builds the plan of one statement."""
 
     def __init__(
-        self, catalog: CatalogSnapshot, statement: tree.BoundStatement, changes: ChangePlanner, off: frozenset[str]
+        self,
+        catalog: CatalogSnapshot,
+        statement: tree.BoundStatement,
+        changes: ChangePlanner,
+        off: frozenset[str],
+        guards: Guards,
     ) -> None:
         self.ids = ColumnIds(statement)
         self.estimates = Estimates(catalog)
         self.changes = changes
         self.catalog, self._off = catalog, off
         self._paths = KnownPaths()
-        self._scope = Scope(statement, self.ids, catalog, off)
+        self._scope = Scope(statement, self.ids, catalog, off, guards)
         self._ctes: dict[int, tuple[str, tuple[ColumnId, ...], float]] = {}
         """The label, columns and estimated row count of each WITH query."""
         self._cte_effects: dict[int, list[Any]] = {}
@@ -117,6 +122,7 @@ class Builder:
             self.ids,
             self.estimates,
             self._paths,
+            self._scope.guards,
             self._off,
             self.build,
             self._budget <= 0,
@@ -403,10 +409,7 @@ class Builder:
 
     def query(self, query: tree.Query) -> Node:
         """Plan a SELECT so that it yields its output columns."""
-        root, columns = self.rewritten(query.root), tuple(output.column for output in query.outputs)
-        plan = self.build(root)
-        variants = [] if "optional_joins" in self._off else variants_of(root)
-        return steps.branched([(guard, self.build(variant)) for guard, variant in variants], plan, columns)
+        return with_columns(self.root(query.root), tuple(output.column for output in query.outputs))
 
     def rewritten(self, relation: Relation) -> Relation:
         """Apply the rewrite rules to a relation from the binder."""

@@ -13,6 +13,7 @@ from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.nodes import Node
 
 if TYPE_CHECKING:
+    from shardforge.sql.plan.guards import Guards
     from shardforge.sql.plan.paths.indexes import KnownPaths
 
 PATHS: Final = {
@@ -28,7 +29,6 @@ PATHS: Final = {
     "rival_joins": "a join begins with another table that turns out to have few rows",
     "join_order": "joins are ordered by their costs, and not as they are written",
     "join_lookups": "a join does an index lookup for each outer row",
-    "optional_joins": "an outer join becomes an inner join when an optional filter above it is active",
     "nested_subqueries": "EXISTS and IN become joins even if they are correlated below a join or subquery",
     "hashed_exists": "an EXISTS that cannot become a join or use an index hashes the keys that it reads",
     "group_by_keys": "a table's other columns are not compared if GROUP BY includes its primary key",
@@ -45,6 +45,7 @@ class PlanContext:
     ids: ColumnIds
     estimates: Estimates
     paths: KnownPaths
+    guards: Guards
     off: frozenset[str]
     """The names of the rules and paths that the session has switched off."""
     build: Callable[[Relation, Requirements], Node]

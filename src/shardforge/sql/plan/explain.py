@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.indexes import shown_index
@@ -11,7 +11,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain_expressions import Namer
-from shardforge.sql.plan.paths.advice import create_index, has_constants
+from shardforge.sql.plan.paths.advice import create_index, has_constants, with_values
 
 Annotation = Callable[[nodes.Node], str]
 HINT = "Hint: "
@@ -26,13 +26,23 @@ class Audience(NamedTuple):
     sees_constants: bool = True
     sees_constants_in_hints: bool = True
     """If false, a hint that contains a constant is omitted."""
+    values: Sequence[Any] | None = None
+    """The values to show for the plan's parameters, if they are known."""
 
 
 def explain_lines(
-    root: nodes.Node, estimates: Estimates, audience: Audience, annotation: Annotation | None = None
+    root: nodes.Node,
+    estimates: Estimates,
+    audience: Audience,
+    annotation: Annotation | None,
+    open_guards: Sequence[tree.Expression],
 ) -> list[str]:
-    """Format a plan as the lines of EXPLAIN."""
-    return list(_Explainer(root, estimates, audience, annotation).lines(root, 0, ""))
+    """Format a plan as the lines of EXPLAIN. `open_guards` are the conditions under which another plan runs."""
+    explainer = _Explainer(root, estimates, audience, annotation)
+    lines = list(explainer.lines(root, 0, ""))
+    if open_guards and audience.values is None:
+        lines.append(f"Replanned For: {', '.join(map(explainer.text.of, open_guards))}")
+    return lines
 
 
 class _Explainer:
@@ -44,7 +54,7 @@ class _Explainer:
         self._annotation = annotation and _without_hidden_rows(root, annotation)
         self._names = estimates.names()
         self._collect(root)
-        self._text = Namer(self._names, shows_constants=audience.sees_constants)
+        self.text = Namer(self._names, audience.values, shows_constants=audience.sees_constants)
 
     def _collect(self, node: nodes.Node) -> None:
         """Add the names of the columns of catalog tables, and of the results of samples."""
@@ -103,7 +113,7 @@ class _Explainer:
             case nodes.Parameter(input=inner, value=nodes.Apply(input=arguments, plan=plan)):
                 yield from (("", inner), ("SubPlan" if arguments.columns else "InitPlan", plan))
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
-                yield from (("", then), (f"Unless {self._text.of(guard)}", otherwise))
+                yield from (("", then), (f"Unless {self.text.of(guard)}", otherwise))
             case nodes.Choice(plans=(first, second), budget=budget):
                 yield from (("", first), (f"Rival plan after {budget} rows", second))
             case nodes.Lead(plans=plans, counts=counts):
@@ -182,7 +192,7 @@ class _Explainer:
     # ---- details ---------------------------------------------------------------------------------
 
     def _details(self, node: nodes.Node) -> Iterator[str]:
-        text = self._text
+        text = self.text
         match node:
             case nodes.TableScan(access=access, condition=condition):
                 if access.arms:
@@ -197,8 +207,9 @@ class _Explainer:
                     yield f"Buckets: {access.spans} seeks{merged}"
                 if condition is not None:
                     yield f"Filter: {text.of(condition)}"
-                if node.advice and (self._audience.sees_constants_in_hints or not has_constants(node.advice)):
-                    yield HINT + create_index(node.table, node.advice, self._audience.catalog)
+                advice = with_values(node.advice, self._audience.values)
+                if advice and (self._audience.sees_constants_in_hints or not has_constants(advice)):
+                    yield HINT + create_index(node.table, advice, self._audience.catalog)
             case nodes.NearestScan(scan=scan, search=search):
                 yield f"Order By: {text.of(search.condition)}"
                 if scan.condition is not None:
@@ -232,13 +243,13 @@ class _Explainer:
                     yield f"Run Condition: ({node.calls[last.call].name}() <= {text.of(last.bound)})"
 
     def _equalities(self, lefts: Sequence[tree.Expression], rights: Sequence[tree.Expression]) -> str:
-        shown = [f"({self._text.of(a)} = {self._text.of(b)})" for a, b in zip(lefts, rights, strict=True)]
+        shown = [f"({self.text.of(a)} = {self.text.of(b)})" for a, b in zip(lefts, rights, strict=True)]
         return shown[0] if len(shown) == 1 else f"({' AND '.join(shown)})"
 
     def _sort_keys(self, keys: Sequence[tree.SortKey]) -> str:
         parts = []
         for key in keys:
-            part = self._text.of(key.expression)
+            part = self.text.of(key.expression)
             if key.descending:
                 part += " DESC"
             if key.nulls_first != key.descending:

@@ -31,11 +31,12 @@ def _operator_names() -> dict[int, str]:
 class Namer:
     """Formats expressions with column names.
 
-    Constants are printed as question marks unless `shows_constants` is set.
+    Constants are printed as question marks unless `shows_constants` is set. So are parameters whose `values` are given.
     """
 
-    def __init__(self, names: Mapping[ColumnId, str], *, shows_constants: bool = True) -> None:
+    def __init__(self, names: Mapping[ColumnId, str], values: Sequence[Any] | None, *, shows_constants: bool) -> None:
         self._names = names
+        self._values = values
         self._shows_constants = shows_constants
 
     def conjunction(self, conditions: Sequence[Any]) -> str:
@@ -49,8 +50,8 @@ class Namer:
         match expression:
             case tree.Const(value=value, type=oid):
                 return _constant(value, oid) if self._shows_constants else "?"
-            case tree.Param(index=index):
-                return f"${index + 1}"
+            case tree.Param(index=index, type=oid):
+                return f"${index + 1}" if self._values is None else self.of(tree.Const(self._values[index], oid))
             case tree.ColumnRef(column=column):
                 return self._names.get(column, f"column{column}")
             case LazyColumn(ref=ref):

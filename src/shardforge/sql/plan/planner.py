@@ -20,6 +20,7 @@ from shardforge.sql.plan.constants import GivenConstants, with_constants
 from shardforge.sql.plan.context import PATHS
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain import Audience, explain_lines
+from shardforge.sql.plan.guards import NOTHING_KNOWN, Guards, Known, Lineage, OpenGuards
 from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
@@ -51,10 +52,15 @@ class Plan:
     """The error that execution raises before it reads anything (see `constants`)."""
     given: GivenConstants | None = None
     """The check for errors that the parameter values cause before anything is read."""
+    open_guards: OpenGuards | None = None
+    """The conditions on the parameters under which a variant should run instead, if there are any (see `guards`)."""
+    outcomes: tuple[int, ...] = ()
+    """If it is a variant, the outcomes of guards that select it."""
 
     def explain(self, audience: Audience, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
         """Return the lines of EXPLAIN. `annotation` adds the measurements of EXPLAIN ANALYZE."""
-        return explain_lines(self.root, self.estimates, audience, annotation)
+        guards = () if self.open_guards is None else self.open_guards.guards
+        return explain_lines(self.root, self.estimates, audience, annotation, guards)
 
 
 def plan(
@@ -65,6 +71,7 @@ def plan(
     off: str = "",
     changed: Mapping[int, Kept] | None = None,
     readings: list[Reading] | None = None,
+    known: Known = NOTHING_KNOWN,
 ) -> Plan:
     """Plan a bound statement.
 
@@ -73,18 +80,24 @@ def plan(
     - `changed`: the partitions that the statement needs of each target table, unless it needs all of them.
     - `readings`: receives the scans of partitioned tables that are not yet expanded into partitions. A plan with such
       scans is only an *outline*: it is used to choose the partitions, and never runs.
+    - `known`: the values of guards. The plan is then a variant, which is valid only if the true ones are true.
     """
+    statement, guards = bound, Guards(bound, known)
     bound, failure, given = with_constants(bound)
     has_barrier, disabled = hides_rows(bound), switched_off(off)
     if has_barrier:
         bound, disabled = with_numbered_barriers(bound, {}), disabled - GUARDING_RULES
-    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), disabled)
+    builder = Builder(catalog, bound, ChangePlanner(catalog, replica=replica, changed=changed), disabled, guards)
     root = builder.query(bound) if isinstance(bound, tree.Query) else builder.change(bound)
     if has_barrier:
         check_barriers(bound, root)
     builder.estimates.finish()
     if readings is not None:
         readings += readings_in(builder.relations)
+    open_guards = OpenGuards(tuple(guards.open), known, statement, changed, Lineage()) if guards.open else None
     if isinstance(bound, tree.Query):
-        return Plan("select", bound.outputs, root, builder.estimates, bound, failure, given)
-    return Plan(type(bound).__name__.lower(), bound.returning, root, builder.estimates, failure=failure, given=given)
+        return Plan(
+            "select", bound.outputs, root, builder.estimates, bound, failure, given, open_guards, known.outcomes
+        )
+    kind = type(bound).__name__.lower()
+    return Plan(kind, bound.returning, root, builder.estimates, None, failure, given, open_guards, known.outcomes)

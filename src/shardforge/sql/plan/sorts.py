@@ -136,7 +136,7 @@ def _sort(context: PlanContext, sort: tree.Sort, parent_want: Requirements, top:
 
 def _sorted(context: PlanContext, below: Node, want: Requirements, top: Top | None) -> Node:
     if top is not None:
-        below = with_nearest(context.catalog, below, want.order[0], top)
+        below = with_nearest(context, below, want.order[0], top)
     return steps.in_order(context.estimates, below, want, top)
 
 
@@ -146,6 +146,8 @@ def _choose_walk_or_sort(
     """Choose the walk or the sort, or return a `Choice` of both if the estimates cannot decide."""
     walk_cost = cost_of_first(walking, want.rows)
     prefers_walk = walk_cost <= sorting.cost * (_WALK_BONUS if want.few else 1.0)
+    if want.few and _is_branched_scan(walking):
+        return walking  # each side of the branch walks or sorts by itself, and the estimates describe only one
     first, (above, start) = walking if prefers_walk else sorting, _above_walk(walking)
     if top is None or not above or "rival_plans" in context.off:
         return first
@@ -217,6 +219,12 @@ def _by_sample(
 def _rows_of(node: Node, count: int, skipped: int) -> Node:
     offset = tree.Const(skipped, oids.INT8) if skipped else None
     return _limited(tree.Const(count, oids.INT8), offset, node, ())
+
+
+def _is_branched_scan(node: Node) -> bool:
+    while isinstance(node, nodes.Project | nodes.TieSort | nodes.Apply | nodes.Parameter):
+        node = node.input
+    return isinstance(node, nodes.Branch)
 
 
 def _min_cost(node: Node) -> float:

@@ -60,16 +60,15 @@ def with_columns(below: Node, columns: tuple[ColumnId, ...]) -> Node:
 
 
 def branched(sides: Sequence[tuple[Expression, Node]], otherwise: Node, columns: tuple[ColumnId, ...]) -> Node:
-    """Build branches that run the first side whose guard is true, or `otherwise`. All must have the same order."""
+    """Build branches that run the first side whose guard is true, or `otherwise`. All must have the same order.
+
+    The estimates are those of `otherwise`, the side that no guard narrows. A parent that counted on a true guard could
+    be arbitrarily slow without it. A join gets a rival for the other outcome (`joins.leads`).
+    """
     plan = with_columns(otherwise, columns)
     for guard, node in reversed(sides):
         then = with_columns(node, columns)
-        is_always_true = isinstance(guard, tree.Const) and guard.value is True
-        plan = (
-            then
-            if is_always_true
-            else nodes.Branch(columns=columns, guard=guard, then=then, otherwise=plan, **streaming(then))
-        )
+        plan = nodes.Branch(columns=columns, guard=guard, then=then, otherwise=plan, **streaming(plan))
     return plan
 
 

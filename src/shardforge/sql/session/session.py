@@ -45,7 +45,7 @@ from shardforge.sql.session.introspection import Introspection
 from shardforge.sql.session.plan_cache.cache import COMMAND_TEXT_MAX
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
 from shardforge.sql.session.plan_cache.prepared import Prepared, release_all
-from shardforge.sql.session.preparing import late_partitions, partition_plans
+from shardforge.sql.session.preparing import late_partitions, partition_plans, variants
 from shardforge.sql.session.preparing.lookup import Request, find
 from shardforge.sql.session.preparing.shared_plans import prepare_sent, prepare_shared, prepare_unshared, record
 from shardforge.sql.session.process import NO_ORIGIN, Origin
@@ -185,14 +185,15 @@ class Session(TransactionControl):
         columns = dispatch.result_columns(statement.node, self, variables)
         return prepare_unshared(self, statement, declared_types, catalog or self.catalog, columns, variables)
 
-    def with_partitions(
+    def for_values(
         self, prepared: Prepared, values: Sequence[Any] | None, catalog: CatalogSnapshot | None = None
     ) -> Prepared:
-        """Plan a statement on partitioned tables (an `Outline`) for the partitions that these values select.
+        """Return the statement with its plan for these values, or with one for any values if they are None.
 
-        Any other statement is returned unchanged.
+        The values select the partitions of an `Outline`, and then the variant of a plan with open guards.
         """
-        return partition_plans.with_partitions(self, prepared, values, catalog)
+        prepared = partition_plans.with_partitions(self, prepared, values, catalog)
+        return prepared if values is None else variants.with_variant(self, prepared, values, catalog)
 
     async def reach_partition(self, oid: int, known: PlannedPartition | None, *, updates: bool) -> PlannedPartition:
         """Lock a partition that a running INSERT has not planned for, and plan it unless `known` is still valid."""
@@ -283,6 +284,11 @@ class Session(TransactionControl):
             if chosen is None:
                 return None
             prepared = chosen
+        if prepared.executable is not None and prepared.executable.guards is not None:
+            variant = variants.cached_variant(self, prepared, prepared.arguments(params))
+            if variant is None:
+                return None
+            prepared = variant
         executable = prepared.executable
         if executable is None:
             return dispatch.try_run(self, prepared)

@@ -257,7 +257,7 @@ class SessionState(Process):
         replanned = self.runner.prepare_again(prepared)
         if replanned.shape != prepared.shape:
             raise ReshapedError(prepared, replanned)
-        return self.runner.with_partitions(replanned, prepared.chosen_for) if prepared.is_chosen else replanned
+        return self.runner.for_values(replanned, prepared.chosen_for) if prepared.is_chosen else replanned
 
     def _viewer(self) -> Viewer:
         return Viewer(self.access, (self._context or self.context()).eval)

@@ -1,14 +1,18 @@
-"""Defines operators that compute one value before their rows: a condition that picks a plan, or a subquery's result."""
+"""Computes values before any row is read: the conditions that pick a plan, and the result of a subquery."""
 
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Sequence
 
+from shardforge.errors import DatabaseError
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import Cursor
 from shardforge.sql.execute.expressions import compile_expression
+from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.execute.operators.basic import Operator
+from shardforge.sql.execute.rows import may_wait
 
 
 class Prelude(Operator):
@@ -50,6 +54,23 @@ class Branch(Prelude):
 
     async def begin(self, run: Run) -> Cursor:
         return (self._then if self._guard((), run) else self._otherwise).open(run)
+
+
+class GuardTests:
+    """Evaluates the open guards of a plan before it runs (see `plan.guards`)."""
+
+    def __init__(self, guards: Sequence[Expression]) -> None:
+        self._tests = [(1 << n, compile_expression(one, {})) for n, one in enumerate(guards) if not may_wait(one)]
+
+    def outcome(self, given: Parameters) -> int:
+        """Return the number whose bit n is set if guard n is true."""
+        outcome = 0
+        for bit, test in self._tests:
+            try:
+                outcome |= bit if test((), given) else 0
+            except DatabaseError:  # the statement itself raises the error if it reaches this expression
+                continue
+        return outcome
 
 
 class Parameter(Prelude):

@@ -4,6 +4,9 @@ A plan is cached for all parameter values, so it cannot know whether `created > 
 The planner assumes a tenth, and at that selectivity a full scan of the other tables is cheapest. With five rows, index
 lookups would be far faster. So the join is planned again, starting from each such input and assuming that it has FEW
 rows. At run time, the input's index entries are counted to choose among the plans.
+
+An input whose scan tests a guard (`nodes.Branch`) is estimated as if that guard were false. The join is planned again
+for the rows that remain if it is true, and the same guard chooses between the two plans.
 """
 
 from __future__ import annotations
@@ -57,6 +60,32 @@ def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Itera
     """Add to `best`, the plan for `rows` rows, a rival for each input that may be far smaller than estimated."""
     if best.cost < COST_MIN:
         return best
+    candidates = list(beginnings)
+    return _with_guards(_with_leads(context, best, rows, candidates), candidates)
+
+
+def _with_guards(best: Node, beginnings: list[Beginning]) -> Node:
+    """Add a rival for each guard under which an input has far fewer rows."""
+    guarded = [(side.cost, guard, side, one) for one in beginnings for guard, side in _guarded_sides(one.node)]
+    sides: list[tuple[Expression, Node]] = []
+    for _, guard, side, (first, join) in sorted(guarded, key=lambda found: found[0])[:RIVALS_MAX]:
+        rival = join(replace(first, rows=min(first.rows, side.rows), startup=side.startup, cost=side.cost))
+        if rival is not None and 2 * rival.cost <= best.cost:
+            sides.append((guard, rival))
+    columns = tuple(column for column in best.columns if all(column in rival.columns for _, rival in sides))
+    return steps.branched(sides, best, columns)
+
+
+def _guarded_sides(node: Node) -> Iterator[tuple[Expression, Node]]:
+    """Yield the guards that a plan tests as soon as it starts, each with the scan that runs if it is true."""
+    if isinstance(node, nodes.Branch):
+        yield node.guard, node.then
+        yield from _guarded_sides(node.otherwise)
+    elif isinstance(node, nodes.Project | nodes.Distinct) or (isinstance(node, nodes.Filter) and not _has_gate(node)):
+        yield from _guarded_sides(node.input)
+
+
+def _with_leads(context: PlanContext, best: Node, rows: float, beginnings: list[Beginning]) -> Node:
     own, cost = _measures(best), cost_of_first(best, rows)
     others = [one for one in beginnings if _may_be_few(context, one.node) and not _same(_measures(one.node), own)]
     others.sort(key=lambda one: one.node.cost)

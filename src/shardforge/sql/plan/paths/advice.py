@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from typing import Final
+from dataclasses import replace
+from typing import Any, Final
 
 from shardforge.encoding.keys import can_be_key
 from shardforge.sql import pgdata
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index, IndexColumn
@@ -25,6 +27,8 @@ _GAIN_MIN: Final = 20.0
 _FUNCTIONS: Final = {"lower": "lower", "upper": "upper", "btrim1": "btrim", "md5_text": "md5"}
 _OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>"}
 """The functions and operators allowed in a suggested index, by `prosrc`. They are immutable and never fail."""
+_PARAMETER_KEY: Final = re.compile("\x01(-?[0-9]+)\x01")
+"""Stands for a JSON key that is a parameter, until `with_values` replaces it. Other keys are printable."""
 
 
 def advice_for(
@@ -43,6 +47,7 @@ def advice_for(
         return ()
     table = places.scan.table
     names = {column.id: _quoted(column.name) for column in table.columns if can_be_key(column.type_oid)}
+    conditions = [walk.rewrite(one, _with_marked_key) if as_comparison(one) else one for one in conditions]
     if computed := _computed_keys(places, conditions):
         places = KeyColumns(places.scan, context.catalog)  # the planner must not find indexes that do not exist
         names |= {places.add(part).number: f"({part.expression})" for part in computed}
@@ -65,6 +70,16 @@ def advice_for(
     if exists or max(rows, 1.0) * loops * _GAIN_MIN > read:
         return ()
     return tuple([names[place] + direction for place, direction in columns.items()])
+
+
+def _with_marked_key(part: Any) -> Expression | None:
+    """Replace a JSON operator's key by a constant if it is a parameter, so that an index expression can match it."""
+    match part:
+        case tree.Call(proc=proc, args=(document, tree.Param(index=index, type=oid))):
+            if (row := pgdata.proc_by_oid(proc)) is not None and row.prosrc in _OPERATORS:
+                key = tree.Const(f"\x01{index}\x01", oid)
+                return replace(part, args=(walk.rewrite(document, _with_marked_key), key))
+    return None
 
 
 def _keys_of(index: Index, places: KeyColumns) -> list[int]:
@@ -91,9 +106,21 @@ def _text_of(expression: Expression, scan: tree.Scan) -> str:
             if row.prosrc in _FUNCTIONS:
                 return f"{_FUNCTIONS[row.prosrc]}({inner})"
             if row.prosrc in _OPERATORS and isinstance(key := others[0], tree.Const) and isinstance(key.value, str):
-                is_plain = key.value.isprintable() and not set(key.value) & {"'", "\\"}
+                is_plain = _is_plain(key.value) or _PARAMETER_KEY.fullmatch(key.value)
                 return f"{inner} {_OPERATORS[row.prosrc]} '{key.value}'" if is_plain else ""
     return ""
+
+
+def _is_plain(key: object) -> bool:
+    return isinstance(key, str) and key.isprintable() and not set(key) & {"'", "\\"}
+
+
+def with_values(keys: tuple[str, ...], values: Sequence[Any] | None) -> tuple[str, ...]:
+    """Insert the values of parameters into suggested keys. Returns () if one is unknown or would need escaping."""
+    given = dict(enumerate(values or ())) | dict(enumerate(values or (), -len(values or ())))
+    if not all(_is_plain(given.get(int(index))) for key in keys for index in _PARAMETER_KEY.findall(key)):
+        return ()
+    return tuple([_PARAMETER_KEY.sub(lambda found: given[int(found[1])], key) for key in keys])
 
 
 def has_constants(keys: Sequence[str]) -> bool:

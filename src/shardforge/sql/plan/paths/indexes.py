@@ -31,7 +31,7 @@ from shardforge.sql.plan.comparisons import arms_of
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.logical import Implied
-from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for, joined
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.searches import ctid_index, ctid_searches, searches_of
 from shardforge.sql.plan.paths.terms import KeyColumns, Term, guard_before, may_fail, terms_of
@@ -108,14 +108,18 @@ class KnownPaths:
     def of(
         self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
     ) -> tuple[Sequence[Path], float]:
-        """Return the paths to the rows that satisfy the conditions, and the estimated number of those rows."""
+        """Return the paths to the rows that satisfy the conditions, and the estimated number of those rows.
+
+        The estimate relies on no guard that the plan has yet to test.
+        """
         places = self.places(scan, context.catalog)
         key = id(places), *map(id, conditions)
         known = self._paths.get(key)
         if known is None:
             paths = _paths_of(context, places, conditions)
-            passing = paths[0].entries * context.estimates.share(conditions)
-            rows = max(min(passing, *(path.entries for path in paths)), 1.0)
+            certain = [one for one in conditions if as_optional(one, places.own)[0] is FALSE]
+            passing = paths[0].entries * context.estimates.share(certain)
+            rows = max(min(passing, *(path.entries for path in paths if path.guard is TRUE)), 1.0)
             known = self._paths[key] = paths, rows, tuple(conditions)
         return known[:2]
 
@@ -132,9 +136,21 @@ def _paths_of(context: PlanContext, places: KeyColumns, conditions: Sequence[Exp
         found += _index_paths(context, places, conditions)
         if "index_unions" not in context.off:
             found += _unions(context, places, conditions)
+        if any(path.guard is not TRUE for path in found):
+            found = _with_settled_guards(context, found)
         if "row_key_spans" not in context.off:
             found = _within_row_keys(found)
     return found
+
+
+def _with_settled_guards(context: PlanContext, paths: list[Path]) -> list[Path]:
+    """Remove the guards that are known to be true, and leave the paths with open guards to the plan's variants."""
+    if any(path.guard is TRUE and path.access.single for path in paths):
+        return [path for path in paths if path.guard is TRUE]  # no guard can improve on reading one row
+    settled = [(path, context.guards.settled(path.guard)) for path in paths]
+    return [
+        path if guard is path.guard else replace(path, guard=guard) for path, guard in settled if guard is not FALSE
+    ]
 
 
 def _within_row_keys(paths: list[Path]) -> list[Path]:

@@ -7,9 +7,9 @@ from dataclasses import replace
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.indexes import Index, IndexColumn
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.indexes import readable
 from shardforge.sql.plan.paths.nearest_vectors import is_vector_distance, with_nearest_vectors
@@ -22,38 +22,38 @@ type _Identity = int | tuple[str | None, int]
 
 
 def with_nearest(
-    catalog: CatalogSnapshot, node: Node, key: tree.SortKey, top: tuple[Expression | None, Expression | None]
+    context: PlanContext, node: Node, key: tree.SortKey, top: tuple[Expression | None, Expression | None]
 ) -> Node:
     """Rewrite `node`, the input of a top-N sort, to read its table in distance order if that is possible."""
     if key.descending or key.nulls_first:
         return node
-    return _below(catalog, node, key.expression, top)
+    return _below(context, node, key.expression, top)
 
 
-def _below(
-    catalog: CatalogSnapshot, node: Node, key: Expression, top: tuple[Expression | None, Expression | None]
-) -> Node:
+def _below(context: PlanContext, node: Node, key: Expression, top: tuple[Expression | None, Expression | None]) -> Node:
     if isinstance(node, nodes.Project):
         if not isinstance(key, tree.ColumnRef) or key.column not in node.columns:
             return node
         output = node.outputs[node.columns.index(key.column)]
         if is_vector_distance(output):
             outputs = tuple(zip(node.columns, node.outputs, strict=True))
-            return steps.projected(with_nearest_vectors(catalog, node.input, output, top), outputs)
-        return replace(node, input=_below(catalog, node.input, output, top))
+            return steps.projected(with_nearest_vectors(context, node.input, output, top), outputs)
+        return replace(node, input=_below(context, node.input, output, top))
     if isinstance(node, nodes.Append) and isinstance(key, tree.ColumnRef) and key.column in node.columns:
         at = node.columns.index(key.column)
         return replace(
-            node, inputs=tuple(_below(catalog, one, replace(key, column=one.columns[at]), top) for one in node.inputs)
+            node, inputs=tuple(_below(context, one, replace(key, column=one.columns[at]), top) for one in node.inputs)
         )
     scan, rivals = (node.scan, node.rivals) if isinstance(node, nodes.Race) else (node, ())
     if not isinstance(scan, nodes.TableScan) or not isinstance(key, tree.Call):
         return node
     table = scan.table
-    places = KeyColumns(tree.Scan(table, scan.alias, tuple(zip(scan.columns, scan.attnums, strict=True))), catalog)
+    places = KeyColumns(
+        tree.Scan(table, scan.alias, tuple(zip(scan.columns, scan.attnums, strict=True))), context.catalog
+    )
     for index in table.indexes[1:]:
         for search, distance in distances_of(places, index, key):
-            if not readable(catalog, table, index) or scan.cost < distance.rows_min * costs.ROW:
+            if not readable(context.catalog, table, index) or scan.cost < distance.rows_min * costs.ROW:
                 continue
             # A rival that narrows by anything else may find far fewer rows, so the race stays.
             scans = (scan, *[replace(scan, access=rival.access) for rival in rivals])

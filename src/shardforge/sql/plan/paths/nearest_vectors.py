@@ -18,9 +18,9 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.operator_classes import index_layout
-from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.opclasses.base import Operator
 from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, guard_for
 from shardforge.sql.plan.paths.indexed import over_scan
@@ -65,7 +65,7 @@ def is_leakproof_distance(call: tree.Call) -> bool:
     )
 
 
-def with_nearest_vectors(catalog: CatalogSnapshot, node: Node, distance: Expression, top: Top) -> Node:
+def with_nearest_vectors(context: PlanContext, node: Node, distance: Expression, top: Top) -> Node:
     """Reduce `node` to a superset of its first `top` rows by distance. The order of its columns may change."""
     assert isinstance(distance, tree.Call), "the caller has checked `is_vector_distance`"
     if walk.is_volatile(distance):
@@ -74,14 +74,14 @@ def with_nearest_vectors(catalog: CatalogSnapshot, node: Node, distance: Express
         if not walk.references(vector).intersection(node.columns):
             continue
         if walk.references(around).isdisjoint(node.columns):
-            return _nearest(catalog, node, distance, vector, around, top)
+            return _nearest(context, node, distance, vector, around, top)
         if (
             isinstance(node, nodes.Apply)
             and node.test is None
             and walk.references(around).union(node.outer).isdisjoint(node.input.columns)
             and node.columns[-1] not in walk.references(vector)
         ):
-            return _subquery_first(node, _nearest(catalog, node.input, distance, vector, around, top))
+            return _subquery_first(node, _nearest(context, node.input, distance, vector, around, top))
     return node
 
 
@@ -108,7 +108,7 @@ def _subquery_first(apply: nodes.Apply, nearest: Node) -> Node:
 
 
 def _nearest(
-    catalog: CatalogSnapshot, node: Node, distance: tree.Call, vector: Expression, around: Expression, top: Top
+    context: PlanContext, node: Node, distance: tree.Call, vector: Expression, around: Expression, top: Top
 ) -> Node:
     if isinstance(node, nodes.TableScan) and node.access.point:
         return node
@@ -119,13 +119,13 @@ def _nearest(
             renaming = nodes.Project(columns=node.columns, rows=one.rows, input=one, outputs=outputs)
             input_distance = _over_input(renaming, distance)
             assert isinstance(input_distance, tree.Call), "only its columns have changed"
-            inputs.append(_nearest(catalog, one, input_distance, _over_input(renaming, vector), around, top))
+            inputs.append(_nearest(context, one, input_distance, _over_input(renaming, vector), around, top))
         return replace(node, inputs=tuple(inputs))
     if isinstance(node, nodes.Branch):
         then, otherwise = (
-            _nearest(catalog, side, distance, vector, around, top) for side in (node.then, node.otherwise)
+            _nearest(context, side, distance, vector, around, top) for side in (node.then, node.otherwise)
         )
-        return replace(node, then=then, otherwise=otherwise, **steps.streaming(then))
+        return replace(node, then=then, otherwise=otherwise, **steps.streaming(otherwise))
     exact = nodes.NearestVectors(
         columns=node.columns,
         input=node,
@@ -135,7 +135,7 @@ def _nearest(
         top=top,
         **steps.blocking(node, node.rows * costs.ROW, min(node.rows, _PASSED_ROWS)),
     )
-    search = _IndexSearch(catalog, distance)
+    search = _IndexSearch(context, distance)
     below = None if walk.is_volatile(node) else search.below(node, vector)
     if below is None:
         return exact
@@ -145,15 +145,15 @@ def _nearest(
     if search.guard is TRUE:
         return indexed
     return nodes.Branch(
-        columns=node.columns, guard=search.guard, then=indexed, otherwise=exact, **steps.streaming(indexed)
+        columns=node.columns, guard=search.guard, then=indexed, otherwise=exact, **steps.streaming(exact)
     )
 
 
 class _IndexSearch:
     """Finds the scan that a vector comes from, descending through nodes that process each row independently."""
 
-    def __init__(self, catalog: CatalogSnapshot, distance: tree.Call) -> None:
-        self._catalog = catalog
+    def __init__(self, context: PlanContext, distance: tree.Call) -> None:
+        self._catalog, self._guards = context.catalog, context.guards
         self._distance = distance
         self.conditions: list[Expression] = []
         """The conditions of the nodes that were traversed."""
@@ -211,7 +211,7 @@ class _IndexSearch:
             and index.state == "public"
             and not is_stale(self._catalog, scan.table, index)
             and is_indexed(places, index.columns[0], vector)
-            and (guard := _guard(places, index, known)) is not FALSE
+            and (guard := self._guards.settled(_guard(places, index, known))) is not FALSE
         ]
         if not candidates:
             return None

@@ -4,8 +4,9 @@ Estimates are averages over parameter values, but one tenant may have a thousand
 therefore includes *rivals*: paths through indexes that serve other conditions of the query. The executor counts a
 rival's index entries while it scans, and switches to that rival if it has few (see `nodes.Race`).
 
-Some paths are valid only if a condition on the parameters (a *guard*) is true. Examples are a partial index, and an
-*optional filter* such as `$1 IS NULL OR a = $1`. Such a path becomes one side of a `nodes.Branch`.
+Some paths are valid only if a row-independent condition (a *guard*) is true, as for a partial index or an *optional
+filter* such as `x IS NULL OR a = x`. Most guards are settled before the statement runs (`guards`). The path of any
+other becomes one side of a `nodes.Branch`.
 """
 
 from __future__ import annotations
@@ -156,7 +157,7 @@ class _Reader:
         index_only = may_cover and is_covered(self.places, access, numbers)
         return nodes.TableScan(
             columns=columns,
-            rows=self._rows,
+            rows=min(self._rows, path.entries),
             order=order,
             startup=path.cost(fetches=False) if access.gathers else costs.SEEK * (path.seeks if access.merged else 1),
             cost=max(path.cost(fetches=not index_only), costs.SEEK) + path.entries * costs.evaluation(rest),

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
+from shardforge.sql.plan.guards import Guards, without_decided_arms
 from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
@@ -38,6 +39,7 @@ class Scope(NamedTuple):
     catalog: CatalogSnapshot
     off: frozenset[str]
     """The names of the rules and paths that the session has switched off."""
+    guards: Guards
 
 
 class Rule(NamedTuple):
@@ -55,6 +57,11 @@ _SIMPLIFY: Final = Rule(
     "Simplifies the COALESCE, CASE and boolean tests around a comparison, so that an index can be used for it.",
     lambda relation, scope: simplify_conditions(relation, scope.catalog),
 )
+_OPTIONAL_FILTERS: Final = Rule(
+    "optional_joins",
+    "Removes the arms of an OR that the parameters decide, so that an optional filter restricts joins like any other.",
+    lambda relation, scope: without_decided_arms(relation, scope.guards),
+)
 
 RULES: Final = (
     Rule(
@@ -69,6 +76,7 @@ RULES: Final = (
         needed=True,
     ),
     _SIMPLIFY,
+    _OPTIONAL_FILTERS,
     Rule(
         "effects_in_turn",
         "Evaluates a condition with side effects after the subqueries that guard it in PostgreSQL.",
@@ -108,6 +116,7 @@ RULES: Final = (
         lambda relation, _: push_down_conditions(relation),
     ),
     _SIMPLIFY,  # again, because pushdown has substituted view expressions into the conditions
+    _OPTIONAL_FILTERS,
     Rule(
         "lift_projections",
         "Pulls the select lists of views and subqueries above joins, so that all tables take part in one join order.",

@@ -27,11 +27,11 @@ class Outline:
         """The number of multi-partition plans that this outline has needed."""
         self.numbers: dict[object, int] = {}
         """Maps a set of partitions to the number of its plan in `PartitionPlans`."""
-        self.plans: dict[int, tuple[object, PartitionPlan]] = {}
+        self.plans: dict[int, tuple[object, ChosenPlan]] = {}
 
 
-class PartitionPlan(NamedTuple):
-    """The plan of an outline for specific partitions."""
+class ChosenPlan(NamedTuple):
+    """A plan for specific values: that of an outline for their partitions, or a variant for their guards."""
 
     executable: Executable
     dependencies: Dependencies
@@ -51,7 +51,7 @@ class PartitionPlans:
         self._owners: OrderedDict[int, ref[Outline]] = OrderedDict()
         self._made = 0
 
-    def get(self, outline: Outline, partitions: object) -> PartitionPlan | None:
+    def get(self, outline: Outline, partitions: object) -> ChosenPlan | None:
         """Return an outline's plan for these partitions, if any, and mark it as most recently used."""
         number = outline.numbers.get(partitions)
         if number is None:
@@ -59,7 +59,7 @@ class PartitionPlans:
         self._owners.move_to_end(number)
         return outline.plans[number][1]
 
-    def put(self, outline: Outline, partitions: object, plan: PartitionPlan) -> None:
+    def put(self, outline: Outline, partitions: object, plan: ChosenPlan) -> None:
         """Cache a plan, replacing any plan for the same partitions."""
         self._made += 1
         number = outline.numbers.setdefault(partitions, self._made)

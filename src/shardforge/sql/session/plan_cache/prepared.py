@@ -16,7 +16,7 @@ from shardforge.sql.execute import Executable
 from shardforge.sql.parse import Statement, parse
 from shardforge.sql.parse.list_lengths import Lifted
 from shardforge.sql.session.plan_cache.dependencies import Dependencies
-from shardforge.sql.session.plan_cache.outline import Outline, PartitionPlan
+from shardforge.sql.session.plan_cache.outline import ChosenPlan, Outline
 from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.plan_cache.tables_used import TableUse
 from shardforge.sql.types.values import Array
@@ -78,17 +78,20 @@ class Prepared:
     `executable` must not run until then.
     """
     is_chosen: bool = False
-    """Whether its plan covers only the partitions for the values `chosen_for`, or for any values if that is None."""
+    """Whether its plan was chosen for the values `chosen_for`, or for any values if that is None."""
+    is_pruned: bool = False
+    """Whether its plan was built from an outline."""
     calls_see_writes: bool = True
     """Whether its functions may return values that depend on the transaction's writes; see `sees_writes`."""
     chosen_for: Sequence[Any] | None = None
 
-    def with_plan(self, plan: PartitionPlan, values: Sequence[Any] | None) -> Prepared:
-        """Return a copy of this statement for one execution, with the plan for the partitions that `values` select."""
+    def with_plan(self, plan: ChosenPlan, values: Sequence[Any] | None) -> Prepared:
+        """Return a copy of this statement for one execution, with the plan that `values` select."""
         chosen = self.for_statement(self.statement, self.constants)
         chosen.parameter_types, chosen.gathered, chosen.origin = self.parameter_types, self.gathered, self.origin
         chosen.executable, chosen.dependencies, chosen.locks, chosen.known_route = plan
         chosen.outline, chosen.is_chosen, chosen.chosen_for = None, True, values
+        chosen.is_pruned = self.is_pruned or self.outline is not None
         return chosen
 
     def route(self) -> Route:

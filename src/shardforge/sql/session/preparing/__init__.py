@@ -13,6 +13,7 @@
     values_plans      turns the rows of a long VALUES list into one parameter
     tree_equality     compares two bound trees
     partition_plans   plans a statement for the partitions that its values select
+    variants          plans a statement for the outcomes that its values give its guards
     late_partitions   plans and locks a partition when an INSERT routes its first row there
     tenant_plans      gives a tenant a copy of another tenant's plan
 

@@ -18,7 +18,7 @@ from shardforge.sql.execute import Executable
 from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.plan import plan
 from shardforge.sql.plan.partition_scans import Chosen, with_partitions_read
-from shardforge.sql.session.plan_cache.outline import Outline, PartitionPlan
+from shardforge.sql.session.plan_cache.outline import ChosenPlan, Outline
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.plan_cache.tables_used import tables_used
@@ -75,7 +75,7 @@ def _choose(session: SessionState, outline: Outline, catalog: CatalogSnapshot, v
 
 def _find(
     session: SessionState, outline: Outline, catalog: CatalogSnapshot, values: Sequence[Any] | None
-) -> tuple[PartitionPlan | None, Chosen | None]:
+) -> tuple[ChosenPlan | None, Chosen | None]:
     """Return the cached plan, if any, and the partitions that it should cover, where None means all."""
     chosen = _choose(session, outline, catalog, values)
     covered = None if outline.combinations >= COMBINATIONS_MAX and _is_large_share(catalog, chosen) else chosen
@@ -108,7 +108,7 @@ def _key(chosen: Chosen | None) -> object:
     return tuple([frozenset([(key, frozenset(kept.items())) for key, kept in part.items()]) for part in chosen])
 
 
-def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, chosen: Chosen | None) -> PartitionPlan:
+def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, chosen: Chosen | None) -> ChosenPlan:
     assert prepared.outline is not None, "called only for outlines"
     takes_long()
     settings, scope, clock = session.settings, prepared.dependencies.scope, session.instance.clock
@@ -121,4 +121,4 @@ def _plan(session: SessionState, prepared: Prepared, catalog: CatalogSnapshot, c
     executable = Executable(new_plan, packed=prepared.variables is None, fast_paths=settings.fast_paths)
     locks = tables_used(list(walk.nodes(bound)), recording, prepared.needs, changed)
     session.instance.telemetry.planned("partitions", (clock.monotonic_ns() - began_ns) / 1e9)
-    return PartitionPlan(executable, recording.dependencies, locks, Route(executable, scope))
+    return ChosenPlan(executable, recording.dependencies, locks, Route(executable, scope))

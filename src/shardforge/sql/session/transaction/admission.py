@@ -121,7 +121,7 @@ async def admit(
         prepared = await lock_and_snapshot(session, prepared, transaction, params)
     if stale is not None and prepared.executable is not None:
         prepared = await stale.begin_statement(transaction, prepared, session.refreshed)
-        prepared = session.runner.with_partitions(prepared, params)  # a table may have been partitioned at that time
+        prepared = session.runner.for_values(prepared, params)  # a table may have been partitioned at that time
         session.check_privileges(prepared)
     await session.audit_use(prepared.kind, prepared.needs)
     return prepared

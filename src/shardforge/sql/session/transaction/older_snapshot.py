@@ -38,7 +38,7 @@ def adapted(session: SessionState, prepared: Prepared, snapshot: Timestamp) -> P
     if older_catalog is None:
         return prepared
     again = session.runner.prepare_parsed(prepared.parsed(), prepared.declared_types, older_catalog, prepared.variables)
-    return session.runner.with_partitions(again, prepared.chosen_for, older_catalog)
+    return session.runner.for_values(again, prepared.chosen_for, older_catalog)
 
 
 def _check_detached(session: SessionState, uses: Sequence[TableUse], snapshot: Timestamp) -> None:

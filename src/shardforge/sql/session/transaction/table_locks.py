@@ -126,8 +126,8 @@ async def prepare_locked(
 async def locked(session: SessionState, prepared: Prepared, params: Sequence[Any] | None) -> Prepared:
     """Lock the tables that the statement uses with these values, and replan it if DDL committed first."""
     while True:
-        if prepared.outline is not None:
-            prepared = session.runner.with_partitions(prepared, params)
+        if prepared.outline is not None or (prepared.executable is not None and prepared.executable.guards is not None):
+            prepared = session.runner.for_values(prepared, params)
         await lock_tables(session, prepared.locks)
         if not prepared.has_plan or session.is_current(prepared):
             return prepared

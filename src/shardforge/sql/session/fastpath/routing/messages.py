@@ -25,6 +25,8 @@ class PlanText(msgspec.Struct, frozen=True, array_like=True):
     types: tuple[int, ...]
     lifts: bool
     """Whether its literals or lists were turned into parameters."""
+    outcomes: tuple[int, ...] = ()
+    """Selects a variant of its plan. A node that ignores this gets another digest, and declines."""
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):

@@ -22,7 +22,7 @@ def request_for(
 
     Only a top-level statement with a shared plan can be replanned from its text.
     """
-    is_routable = prepared.part == "" and not prepared.is_chosen and len(prepared.text) <= TEXT_MAX
+    is_routable = prepared.part == "" and not prepared.is_pruned and len(prepared.text) <= TEXT_MAX
     signature = prepared.route().signature() if is_routable else None
     values = None if signature is None else signature.encode(params)
     if signature is None or values is None:
@@ -31,7 +31,9 @@ def request_for(
     text: PlanText | None = None
     if not backoff.is_known:
         lifts = prepared.constants is not None or prepared.gathered is not None
-        text = PlanText(session.database, settings.binding_values(), prepared.text, prepared.declared_types, lifts)
+        outcomes = () if prepared.executable is None else prepared.executable.plan.outcomes
+        bindings = settings.binding_values()
+        text = PlanText(session.database, bindings, prepared.text, prepared.declared_types, lifts, outcomes)
     formats = (settings.extra_float_digits, settings.bytea_output, settings.client_encoding)
     return messages.encode(
         RunPlan(

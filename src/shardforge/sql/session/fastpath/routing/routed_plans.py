@@ -33,6 +33,7 @@ from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.route import RESULT_BYTES_MAX, UNKNOWN_PLAN, Signature
 from shardforge.sql.session.preparing.lookup import Request
 from shardforge.sql.session.preparing.shared_plans import prepare_shared
+from shardforge.sql.session.preparing.variants import with_outcomes
 from shardforge.sql.session.process import NO_ORIGIN
 from shardforge.sql.session.settings.values import Settings
 from shardforge.sql.session.state import SessionState
@@ -155,7 +156,7 @@ class RoutedPlans:
         settings = Settings(sent.settings)
         planner = SessionState(self._instance, 0, settings.user, sent.database, b"", NO_ORIGIN, settings)
         request = Request(sent.text, sent.types, lifts=sent.lifts)
-        prepared = prepare_shared(planner, request, partial(_parsed, sent.text))
+        prepared = with_outcomes(planner, prepare_shared(planner, request, partial(_parsed, sent.text)), sent.outcomes)
         executable = prepared.executable
         signature = None if executable is None else prepared.route().signature()
         if executable is not None and signature is not None and signature.number == number:

@@ -1,0 +1,178 @@
+"""Plans a statement for one outcome of its *guards*, the conditions on its parameters that a plan may rely on.
+
+    state = $1, with a partial index WHERE state = 'ready'    the index is usable if $1 = 'ready'
+    name LIKE $1                                              a range is usable if $1 has a prefix
+    $1 IS NULL OR a = $1, an *optional filter*                it is `a = $1` if $1 is not NULL, and otherwise true
+
+An outcome changes how many rows a scan returns, and with that every choice above the scan. So no plan is built for both
+outcomes. The planner asks `Guards` about each guard, and leaves out whatever needs one that is not known to be true.
+That plan is valid for any values, and lists those guards as *open*. An execution in which some of them are true gets a
+*variant*: the statement planned again with that knowledge (`session/preparing/variants.py`). A variant may have further
+open guards, as when an optional filter turns out to match a partial index.
+
+A guard that needs an outer row, a subquery or a user's function has no value before the statement runs. It stays in the
+plan, as a `nodes.Branch`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+from operator import is_
+from typing import Any, Final, NamedTuple
+
+from shardforge.sql.bind import tree, walk
+from shardforge.sql.bind.partition_maps import Kept
+from shardforge.sql.bind.tree import Expression
+from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.plan.counterpart import Counterpart
+from shardforge.sql.plan.logical import Relation
+from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided
+from shardforge.sql.types import oids
+
+GUARDS_MAX: Final = 60
+"""The maximum number of guards that select a statement's variant. Any others stay in the plan."""
+_OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.ListedRows, tree.RowFact, tree.DomainCast)
+"""Expression types that need a row or can run a query, and so cannot be evaluated in advance."""
+_TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
+
+
+class Known(NamedTuple):
+    """The guards whose values a variant is planned for."""
+
+    true: tuple[Expression, ...] = ()
+    false: tuple[Expression, ...] = ()
+    outcomes: tuple[int, ...] = ()
+    """The outcomes that lead from the statement's first plan to the variant."""
+
+
+NOTHING_KNOWN: Final = Known()
+
+
+class Lineage:
+    """An identity that a plan shares with its copies for other tenants."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class OpenGuards:
+    """The open guards of a plan, and the planner's input for its variants.
+
+    An *outcome* is a number whose bit n is set if guard n is true.
+    """
+
+    guards: tuple[Expression, ...]
+    known: Known
+    bound: tree.BoundStatement
+    changed: Mapping[int, Kept] | None
+    lineage: Lineage
+
+    def given(self, outcome: int) -> Known:
+        """Return what is known in an execution with this outcome."""
+        true = [guard for bit, guard in enumerate(self.guards) if outcome >> bit & 1]
+        false = [guard for bit, guard in enumerate(self.guards) if not outcome >> bit & 1]
+        return Known((*self.known.true, *true), (*self.known.false, *false), (*self.known.outcomes, outcome))
+
+
+class Guards:
+    """Answers the planner's questions about the guards of one statement, and collects the open ones."""
+
+    def __init__(self, statement: tree.BoundStatement, known: Known) -> None:
+        self._statement, self._known = statement, known
+        self.open: list[Expression] = []
+
+    def settled(self, guard: Expression) -> Expression:
+        """Return TRUE if the plan may rely on a guard, FALSE if not, or the guard if the plan must test it itself."""
+        known = self._known
+        if guard is TRUE or guard in known.true:
+            return TRUE
+        if guard is FALSE or guard in known.false or guard in self.open:
+            return FALSE
+        if len(known.true) + len(known.false) + len(self.open) >= GUARDS_MAX or not self.is_early(guard):
+            return guard
+        self.open.append(guard)
+        return FALSE
+
+    def is_early(self, condition: Expression) -> bool:
+        """Whether a condition can be evaluated before the statement runs, and keeps that value until its end."""
+        if walk.references(condition):
+            return False
+        parts = [part for part in walk.nodes(condition) if type(part) is not tree.Placeholder]  # of an array's cast
+        if not all(can_evaluate_early(part) and getattr(part, "proc", 0) < FIRST_USER_OID for part in parts):
+            return False
+        return not any(map(may_read_settings, parts)) or self._keeps_settings
+
+    @cached_property
+    def _keeps_settings(self) -> bool:
+        return not any(map(may_change_settings, walk.nodes(self._statement)))
+
+
+def can_evaluate_early(part: object) -> bool:
+    """Whether a node of an expression can be evaluated before its statement runs, given its arguments."""
+    if isinstance(part, tree.Call) and part.volatile != "i":
+        return not part.retset and (part.type in _TIMES or part.name == "current_setting")
+    return not isinstance(part, _OF_A_RUN)
+
+
+def may_read_settings(part: object) -> bool:
+    """Whether the value of an expression's node may depend on a session setting."""
+    if isinstance(part, tree.Call):
+        is_now = part.type == oids.TIMESTAMPTZ and not part.args
+        return part.volatile != "i" and not is_now
+    return isinstance(part, (tree.IoCast, Counterpart))
+
+
+def may_change_settings(part: object) -> bool:
+    """Whether a node of a statement may change a session setting."""
+    if isinstance(part, (tree.Insert, tree.Update, tree.Delete)):
+        return bool(part.table.triggers)
+    return isinstance(part, tree.Call) and (part.name == "set_config" or part.proc >= FIRST_USER_OID)
+
+
+# ---------------------------------------------------------------- optional filters
+
+
+def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
+    """Simplify each OR in the conditions of a relation by what is known about its row-independent parts."""
+    if not any(type(node) is tree.BoolOp and node.op == "or" for node in walk.nodes(relation)):
+        return relation
+
+    def change(node: Any) -> Any:
+        if type(node) not in (tree.Filter, tree.Join) or node.condition is None:
+            return None
+        parts = walk.conjuncts(node.condition)
+        # A whole condition without columns is evaluated once in any case, so a variant would gain nothing.
+        reduced = [
+            _reduced(part, guards) if _is_junction(part) and not guards.is_early(part) else part for part in parts
+        ]
+        if all(map(is_, reduced, parts)):
+            return None
+        rest = walk.conjunction([one for part in reduced if part is not TRUE for one in walk.conjuncts(part)])
+        if rest is None and type(node) is tree.Filter:
+            return walk.transformed(node.input, change)
+        return walk.transformed(replace(node, condition=rest or TRUE), change)
+
+    return walk.transformed(relation, change)
+
+
+def _is_junction(condition: Expression) -> bool:
+    return type(condition) is tree.BoolOp and condition.op != "not"
+
+
+def _reduced(condition: Expression, guards: Guards) -> Expression:
+    """Simplify a condition, where NULL counts as false. Returns the same object if nothing is known about it."""
+    if guards.is_early(condition):
+        is_true, is_not_true = (
+            guards.settled(decided(tree.BooleanTest(condition, "true", negated=negated))) for negated in (False, True)
+        )
+        return TRUE if is_true is TRUE else FALSE if is_not_true is TRUE else condition
+    if not (isinstance(condition, tree.BoolOp) and _is_junction(condition)):
+        return condition
+    args = [_reduced(arg, guards) for arg in condition.args]
+    if all(map(is_, args, condition.args)):
+        return condition
+    deciding, neutral = (TRUE, FALSE) if condition.op == "or" else (FALSE, TRUE)
+    if any(arg is deciding for arg in args):
+        return deciding
+    rest = tuple([arg for arg in args if arg is not neutral])
+    return neutral if not rest else rest[0] if len(rest) == 1 else replace(condition, args=rest)
