@@ -69,7 +69,7 @@ def test_a_relation_gives_the_same_nodes_again_and_a_changed_copy_its_own() -> N
 @pytest.mark.parametrize(
     ("query", "usual", "other", "count"),
     [
-        ("SELECT id FROM t WHERE name LIKE $1", "n7%", "%00", 15),
+        ("SELECT id FROM t WHERE name LIKE (SELECT $1::text)", "n7%", "%00", 15),
         ("SELECT id FROM t WHERE a = $1 AND b > 1497", 5, 0, 3),
         ("SELECT y.name FROM t x JOIN t y ON y.id = x.b WHERE x.a = $1", 5, 0, 1490),
     ],

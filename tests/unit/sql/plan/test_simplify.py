@@ -68,9 +68,10 @@ async def test_an_index_over_such_a_condition_is_still_found(session: Session, i
         INSERT INTO item SELECT n, 1 + (n = 77)::int FROM generate_series(1, 600) n;
         CREATE INDEX ON item {index}; CREATE VIEW shown AS TABLE item; ANALYZE""",
     )
-    rows, read = await answer_and_rows_read(session, f"SELECT * FROM item WHERE {condition}")
-    assert (rows, read <= 3) == ([(77, 2)], True)
-    assert "Index Scan" in (await run(session, f"EXPLAIN SELECT * FROM shown WHERE {condition}"))[0][0]
+    for source in "item", "shown", "w", "(SELECT * FROM item WHERE false UNION ALL TABLE shown) u":
+        query = f"WITH w AS (TABLE shown) SELECT * FROM {source} WHERE {condition}"
+        rows, read = await answer_and_rows_read(session, query)
+        assert (rows, read <= 3) == ([(77, 2)], True), source
 
 
 async def test_a_row_with_a_null_field_equals_another_though_it_fails_is_not_null(session: Session) -> None:

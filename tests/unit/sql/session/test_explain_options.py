@@ -20,8 +20,9 @@ async def test_a_generic_plan_needs_no_values():
     async with running_node(TRUSTING) as node, await Wire.connect(node) as client:
         await client.ask(query("CREATE TABLE t (a int PRIMARY KEY, b int)"))
         for sql in ("SELECT b FROM t WHERE a = 1 / $1", "DELETE FROM t WHERE a = $1", "INSERT INTO t VALUES ($1)"):
-            _, _, *plan = await client.ask(parse(f"EXPLAIN {sql}"), bind(values=[b"1"]), execute(), SYNC)
-            assert await client.ask(query(f"EXPLAIN (GENERIC_PLAN) {sql}")) == ["T", *plan]
+            _, _, *plan = await client.ask(parse(f"EXPLAIN {sql}"), bind(values=[b"7"]), execute(), SYNC)
+            generic = await client.ask(query(f"EXPLAIN (GENERIC_PLAN) {sql}"))
+            assert [line.replace("$1", "7") for line in generic] == ["T", *plan]
         for options, sqlstate in (("", "22012"), ("off", "42P02"), (", ANALYZE", "22023")):
             error, _ = await client.ask(query(f"EXPLAIN (GENERIC_PLAN {options}) SELECT $1 + 1 / 0"))
             assert error.startswith(f"ERROR {sqlstate}")

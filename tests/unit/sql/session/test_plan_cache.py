@@ -159,7 +159,7 @@ async def test_each_miss_has_its_reason():
             "literals": 1,
         }
         assert await plans_made(session, f"SELECT 1; {QUERY}") == {"first": 1, "evicted": 1}
-        assert await plans_made(session, f"EXPLAIN {QUERY}") == {"unshared": 1}
+        assert await plans_made(session, f"EXPLAIN CREATE TABLE copied AS {QUERY}") == {"unshared": 1}
 
 
 async def test_limits_of_about_one_size_share_a_plan_that_expects_so_many_rows(node):

@@ -6,7 +6,7 @@ over the same columns.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import fields, is_dataclass
 from functools import lru_cache
 from operator import is_
@@ -86,11 +86,6 @@ def stored(table: Table, text: str, catalog: CatalogSnapshot | None) -> Expressi
     return bound if index is None else as_recorded(bound, index.semantics)
 
 
-def by_number(scan: tree.Scan, expression: Expression) -> Expression:
-    """Replace the scan's column ids in an expression by their attnums."""
-    return numbered(scan.columns, expression)
-
-
 def numbered(columns: Sequence[tuple[ColumnId, int]], expression: Expression) -> Expression:
     """Replace column ids in an expression by their attnums, given as (id, attnum) pairs."""
     numbers = dict(columns)
@@ -127,14 +122,34 @@ def needed_literals(bound: tree.BoundStatement, catalog: CatalogSnapshot) -> set
     found: set[int] = set()
     parts = list(walk.nodes(bound))
     for scan in parts:
-        if not isinstance(scan, tree.Scan):
+        if not isinstance(scan, tree.Scan) or not (texts := texts_of(scan.table)):
             continue
-        for text in texts_of(scan.table):
+        columns = _with_copies(scan, parts)
+        for text in texts:
             indexed = stored(scan.table, text, catalog)
             for pattern in [] if indexed is None else filter(_is_no_range, walk.conjuncts(indexed)):
                 for part in parts:
                     if type(part) is type(pattern) and getattr(part, "proc", 0) == getattr(pattern, "proc", 0):
-                        found |= _required_params(by_number(scan, part), pattern) or set()
+                        found |= _required_params(numbered(columns, part), pattern) or set()
+    return found
+
+
+def _with_copies(scan: tree.Scan, parts: Sequence[Any]) -> list[tuple[ColumnId, int]]:
+    """Return (id, attnum) for a scan's columns, and for their copies in views, subqueries, WITH queries and unions."""
+    copies: dict[ColumnId, list[ColumnId]] = {}
+    for part in parts:
+        pairs: Iterable[tuple[ColumnId, ColumnId]] = ()
+        if type(part) is tree.Project:
+            pairs = [(column, value.column) for column, value in part.outputs if type(value) is tree.ColumnRef]
+        elif type(part) is tree.CteScan:
+            pairs = part.columns
+        elif type(part) is tree.SetOperation:
+            pairs = zip(part.columns * 2, part.left_columns + part.right_columns, strict=True)
+        for copy, source in pairs:
+            copies.setdefault(source, []).append(copy)
+    found = list(scan.columns)
+    for column, attnum in found:
+        found += [(copy, attnum) for copy in copies.pop(column, ())]
     return found
 
 
