@@ -117,3 +117,11 @@ class Count(NamedTuple):
     accesses: tuple[tuple[Table, Access], ...]
     most: int
     plan: int
+
+
+class Advice(NamedTuple):
+    """The keys of an index that is worth suggesting if its `conditions` select at most `share_max` of the table."""
+
+    keys: tuple[str, ...]
+    conditions: tuple[Expression, ...]
+    share_max: float

@@ -11,7 +11,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain_expressions import Namer
-from shardforge.sql.plan.paths.advice import create_index, has_constants, with_values
+from shardforge.sql.plan.paths.advice import create_index, has_constants, suggested_keys
 
 Annotation = Callable[[nodes.Node], str]
 HINT = "Hint: "
@@ -207,7 +207,7 @@ class _Explainer:
                     yield f"Buckets: {access.spans} seeks{merged}"
                 if condition is not None:
                     yield f"Filter: {text.of(condition)}"
-                advice = with_values(node.advice, self._audience.values)
+                advice = suggested_keys(node.advice, self._estimates, self._audience.values)
                 if advice and (self._audience.sees_constants_in_hints or not has_constants(advice)):
                     yield HINT + create_index(node.table, advice, self._audience.catalog)
             case nodes.NearestScan(scan=scan, search=search):

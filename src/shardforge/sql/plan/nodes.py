@@ -6,6 +6,7 @@ into text. A node does not know its parent, and its expressions refer to its inp
 
 from __future__ import annotations
 
+from dataclasses import field
 from typing import Any, NamedTuple
 
 from shardforge.sql.bind import tree
@@ -14,7 +15,7 @@ from shardforge.sql.bind.tree.node import plan_node, tree_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.plan.accesses import Access, Count, Search
+from shardforge.sql.plan.accesses import Access, Advice, Count, Search
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.collation.values import Order
 
@@ -54,8 +55,8 @@ class TableScan(Node):
     """Whether the columns are decoded from index keys, so that no row is fetched."""
     ordered: bool = False
     """Whether a node above relies on the key order."""
-    advice: tuple[str, ...] = ()
-    """The keys of a suggested index that would avoid reading most of the rows."""
+    advice: tuple[Advice, ...] = field(default=(), compare=False)
+    """Indexes that might avoid reading most of the rows. Tree walks skip them, because nothing evaluates them."""
 
 
 class Rival(NamedTuple):

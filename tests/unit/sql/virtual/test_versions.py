@@ -155,4 +155,5 @@ async def test_the_planner_estimates_by_restored_statistics(node: Node, session:
             'most_common_vals', '{{7}}', 'most_common_freqs', '{{0.25}}'::real[])""",
     )
     assert await run(session, f"SELECT pg_restore_relation_stats({place}, 'reltuples', 'NaN'::real)") == [(False,)]
-    assert "rows=2000" in (await run(session_of(node), "EXPLAIN SELECT * FROM t WHERE a = 7"))[0][0]
+    await run_script(session, "CREATE VIEW sevens AS SELECT * FROM t WHERE a = 7")  # its 7 is no parameter
+    assert "rows=2000" in (await run(session_of(node), "EXPLAIN TABLE sevens"))[0][0]

@@ -188,12 +188,12 @@ class Step:
     def _advised(self, left: Node) -> Node:
         """Return the input's plan, with advice for an index that would allow lookups if they would be cheaper."""
         whole = self._whole
-        if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan) or whole.advice:
+        if self._table is None or self._look_up is not None or not isinstance(whole, nodes.TableScan):
             return whole
         scan, own = self._table.scan, self._table.own
         key_columns = self._context.paths.places(scan, self._context.catalog)
         advice = advice_for(self._context, key_columns, [*self._conditions, *own], ALL, whole.rows, left.rows)
-        return replace(whole, advice=advice)
+        return replace(whole, advice=whole.advice + advice)
 
     def _hash_join(
         self,

@@ -1,4 +1,7 @@
-"""Suggests an index that would let a scan skip most of its rows. EXPLAIN prints it as a ready-to-run statement."""
+"""Suggests an index that would let a scan skip most of its rows. EXPLAIN prints it as a ready-to-run statement.
+
+A plan serves all values of its parameters, so it only holds candidates. EXPLAIN judges them by the values at hand.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +19,11 @@ from shardforge.sql.catalog.indexes import Index, IndexColumn
 from shardforge.sql.catalog.quoting import quote_identifier
 from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.accesses import Advice
 from shardforge.sql.plan.comparisons import as_comparison, without_relabel
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import Requirements
+from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.paths.terms import KeyColumns, terms_of
 
 _ROWS_MIN: Final = 2000.0
@@ -28,7 +33,7 @@ _FUNCTIONS: Final = {"lower": "lower", "upper": "upper", "btrim1": "btrim", "md5
 _OPERATORS: Final = {"jsonb_object_field": "->", "jsonb_object_field_text": "->>"}
 """The functions and operators allowed in a suggested index, by `prosrc`. They are immutable and never fail."""
 _PARAMETER_KEY: Final = re.compile("\x01(-?[0-9]+)\x01")
-"""Stands for a JSON key that is a parameter, until `with_values` replaces it. Other keys are printable."""
+"""Stands for a JSON key that is a parameter, until EXPLAIN replaces it. Other keys are printable."""
 
 
 def advice_for(
@@ -38,8 +43,8 @@ def advice_for(
     want: Requirements,
     read: float,
     loops: float = 1.0,
-) -> tuple[str, ...]:
-    """Return the keys of an index that would read far fewer than `read` rows in `loops` scans, or () if there is none.
+) -> tuple[Advice, ...]:
+    """Return an index that may read far fewer than `read` rows in `loops` scans, or () if there is none.
 
     The result omits the table name, because a plan survives a schema rename and is shared with other tenants.
     """
@@ -60,16 +65,30 @@ def advice_for(
         for place, key in order_keys:
             assert place is not None, "all keys are columns"
             columns.setdefault(place.number, " DESC" if key.descending != order_keys[0][1].descending else "")
-        rows = want.rows
+        rows, used_terms = want.rows, []
     else:
         ranged = [term for term in terms if term.place not in columns]
         used_terms += [term for term in ranged if term.place == ranged[0].place]
         columns |= {term.place: "" for term in ranged[:1]}
-        rows = context.estimates.table_rows(table) * context.estimates.share([term.condition for term in used_terms])
+        rows = 1.0
     exists = any(_keys_of(index, places)[: len(columns)] == [*columns] for index in table.indexes)
-    if exists or max(rows, 1.0) * loops * _GAIN_MIN > read:
+    if exists or not columns or max(rows, 1.0) * loops * _GAIN_MIN > read:
         return ()
-    return tuple([names[place] + direction for place, direction in columns.items()])
+    keys = tuple([names[place] + direction for place, direction in columns.items()])
+    share_max = read / (loops * _GAIN_MIN * context.estimates.table_rows(table)) if used_terms else 1.0
+    return (Advice(keys, tuple([term.condition for term in used_terms]), share_max),)
+
+
+def suggested_keys(candidates: Sequence[Advice], estimates: Estimates, values: Sequence[Any] | None) -> tuple[str, ...]:
+    """Return the keys of the first candidate that would pay off for these values of the parameters, or ()."""
+
+    def with_value(part: Any) -> Expression | None:
+        return tree.Const(values[part.index], part.type) if values and isinstance(part, tree.Param) else None
+
+    for keys, conditions, share_max in candidates:
+        if estimates.share([walk.rewrite(one, with_value) for one in conditions]) <= share_max:
+            return _with_json_keys(keys, values)
+    return ()
 
 
 def _with_marked_key(part: Any) -> Expression | None:
@@ -115,7 +134,7 @@ def _is_plain(key: object) -> bool:
     return isinstance(key, str) and key.isprintable() and not set(key) & {"'", "\\"}
 
 
-def with_values(keys: tuple[str, ...], values: Sequence[Any] | None) -> tuple[str, ...]:
+def _with_json_keys(keys: tuple[str, ...], values: Sequence[Any] | None) -> tuple[str, ...]:
     """Insert the values of parameters into suggested keys. Returns () if one is unknown or would need escaping."""
     given = dict(enumerate(values or ())) | dict(enumerate(values or (), -len(values or ())))
     if not all(_is_plain(given.get(int(index))) for key in keys for index in _PARAMETER_KEY.findall(key)):
