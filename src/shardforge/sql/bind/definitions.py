@@ -50,6 +50,8 @@ class Definition:
     """Whether the text is in the old storage format, where unqualified names mean built-in objects."""
     has_all_casts = False
     """Whether the text contains its implicit casts explicitly."""
+    has_user_casts = False
+    """Whether the stored bindings include a user-defined cast, which may have been dropped since."""
 
     def __init__(self) -> None:
         self._names: dict[tuple[object, ...], Binding] = {}
@@ -170,6 +172,7 @@ class _StoredDefinition(Definition):
         self.routine = bindings.routine
         self._names = {_key(binding): binding for binding in bindings.names}
         self._rows = {row.oid: row for row in bindings.rows}
+        self.has_user_casts = any(binding.sort is Sort.CAST for binding in bindings.names)
 
 
 class _StoredExpression(_StoredDefinition):

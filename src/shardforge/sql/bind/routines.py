@@ -33,6 +33,7 @@ from shardforge.sql.bind.expressions.resolution import (
     resolve_function,
     shipped_operators,
 )
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.extensions import sources, stored_name
 from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Scope, Shared
@@ -127,7 +128,7 @@ def _stored(scope: Scope, oid: int, actual: tuple[int, ...]) -> FunctionCandidat
     )
     routine = scope.shared.routine(oid)
     schema = None if routine is None else catalog.schema_by_id(routine.schema_id)
-    if schema is None or is_converted or choose(actual, [found]) is found:
+    if schema is None or is_converted or choose(actual, [found], None) is found:
         return found
     name = (schema.name, found.row.proname)
     return resolve(scope, name, actual, (), expand=False)  # ALTER TABLE has changed the type of an argument
@@ -142,7 +143,7 @@ def resolve(
     else:
         found = _resolve_as_in_15(scope, name, actual, names, expand=expand)
     if found is MISSING and (len(name) == 1 or name[-2] == "pg_catalog"):
-        return resolve_function(name[-1], actual, names, expand, _NEWER)
+        return resolve_function(name[-1], actual, names, expand, _NEWER, considered_casts(scope.shared))
     return found
 
 
@@ -177,7 +178,7 @@ def _resolve_recorded(
     if len(name) == 1 or name[-2] == "pg_catalog":
         rows |= {row.oid: row for row in pgdata.procs_named(name[-1])}
     usable = (candidate(row, len(actual), names, expand=expand) for row in rows.values())
-    return choose(actual, [one for one in usable if one is not None])
+    return choose(actual, [one for one in usable if one is not None], considered_casts(shared))
 
 
 def _siblings(shared: Shared, oid: int) -> Sequence[pgdata.ProcRow]:
@@ -196,20 +197,21 @@ def _resolve_as_in_15(
     if stored_call is not None:
         return _stored(scope, int(stored_call[1]), actual)
     own = [] if catalog is None else catalog.routines.named(name[-1])
+    casts = considered_casts(scope.shared)
     if not own or scope.shared.definition.is_spelled:
         stored = pgdata.proc_by_oid(stored_name(name))
         proc_name = name[-1] if stored is None else stored.proname
         builtin_sources = sources(scope.shared, name) if stored is None else frozenset({pgdata.source_of(stored.oid)})
-        built_in = resolve_function(proc_name, actual, names, expand, builtin_sources)
+        built_in = resolve_function(proc_name, actual, names, expand, builtin_sources, casts)
         if built_in is MISSING and stored is not None:  # ALTER TABLE has changed the type of an argument
-            return resolve_function(proc_name, actual, names, expand)
+            return resolve_function(proc_name, actual, names, expand, pgdata.CORE, casts)
         if not own or (len(name) == 1 and built_in is not MISSING):  # 0.5.0 stored some WHEN clauses verbatim
             return built_in
     by_types: dict[tuple[int, ...], FunctionCandidate] = {}
     for one in functions_on_path(scope, name, len(actual), names, expand=expand):
         if by_types.setdefault(one.types, one).row.oid in pgdata.LATER_VECTOR_OIDS:
             by_types[one.types] = one
-    found = choose(actual, list(by_types.values()))
+    found = choose(actual, list(by_types.values()), casts)
     if found is not MISSING:
         return found
     # A child table's row can be passed where its parent's row type is expected.
@@ -217,6 +219,8 @@ def _resolve_as_in_15(
     fitting = [
         one
         for one in by_types.values()
-        if can_coerce_all([own if own in fit else fit[0] for own, fit in zip(one.types, taken, strict=True)], one.types)
+        if can_coerce_all(
+            [own if own in fit else fit[0] for own, fit in zip(one.types, taken, strict=True)], one.types, casts
+        )
     ]
     return MISSING if not fitting else fitting[0] if len(fitting) == 1 and not fitting[0].has_twin else AMBIGUOUS

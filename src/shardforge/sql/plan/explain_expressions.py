@@ -74,10 +74,8 @@ class Namer:
                 return f"({self.of(arg)} IS {'NOT ' if negated else ''}{test.upper()})"
             case tree.Call(proc=proc, args=args, name=name):
                 return self._call(proc, args, name)
-            case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=use_or):
-                word = "ANY" if use_or else "ALL"
-                operator = _operator_names().get(proc, "=")
-                return f"({self.of(left)} {operator} {word} ({self.of(array)}))"
+            case tree.ScalarArrayOp() | tree.ArrayTest():
+                return self._over_array(expression)
             case tree.ArrayExpr(elements=elements):
                 return f"ARRAY[{', '.join(map(self.of, elements))}]"
             case tree.Coalesce(args=args):
@@ -97,6 +95,13 @@ class Namer:
             case tree.Case():
                 return "CASE ... END"
         return f"<{type(expression).__name__}>"
+
+    def _over_array(self, comparison: tree.ScalarArrayOp | tree.ArrayTest) -> str:
+        """Format ANY or ALL. A user-defined operator is shown as its function, as it is elsewhere."""
+        left, array = self.of(comparison.left), f"{'ANY' if comparison.use_or else 'ALL'} ({self.of(comparison.array)})"
+        if isinstance(comparison, tree.ArrayTest):
+            return f"{getattr(comparison.test, 'name', 'operator')}({left}, {array})"
+        return f"({left} {_operator_names().get(comparison.proc, '=')} {array})"
 
     def _call(self, proc: int, args: Sequence[Any], name: str) -> str:
         proc = pgdata.without_ctype(proc)

@@ -11,6 +11,8 @@ from typing import Any
 
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_to_target, coerce_typmod
+from shardforge.sql.bind.expressions.coercion import element_of
+from shardforge.sql.bind.expressions.user_casts import cast_in_catalog
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.tree import Expression, IoCast, Param
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -46,10 +48,30 @@ def _function(source: int, target: int, typmod: int) -> Function:
     return compile_expression(cast(scope, Param(0, source), target, typmod), {})
 
 
+def _user_function(source: int, target: int, typmod: int, context: EvalContext) -> Function | None:
+    """Compile a conversion that needs a user-defined cast, or return None. Raises: 42501 without EXECUTE on the cast.
+
+    It is not cached, because it depends on the catalog and on the user.
+    """
+    catalog = context.catalog.snapshot
+    if not catalog.routines.casts:
+        return None
+    elements = element_of(source), element_of(target)
+    if not (cast_in_catalog(catalog, (source, target), ASSIGNMENT) or cast_in_catalog(catalog, elements, ASSIGNMENT)):
+        return None
+    environment = BindEnvironment(catalog, ())
+    bound = cast(Scope(Shared(environment)), Param(0, source), target, typmod)
+    if (access := context.catalog.access) is not None:
+        access.check(environment.needs.listed())
+    return compile_expression(bound, {})
+
+
 def converted(value: Any, source: int, target: int, typmod: int, context: EvalContext) -> Any:
     """Convert a value from type `source` to `target`. Raises any error of the cast."""
     if value is None or (source == target and typmod < 0) or target == oids.RECORD:
         return value
+    if source != target and (own := _user_function(source, target, typmod, context)) is not None:
+        return own((), ParameterContext(context, (value,)))
     if isinstance(value, Record) and is_row_type(target):
         return value if source == target else as_row(value, composite_fields(context.settings, target), context)
     return _function(source, target, typmod)((), ParameterContext(context, (value,)))

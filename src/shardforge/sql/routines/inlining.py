@@ -326,7 +326,7 @@ def _results(body: Compiled, query: tree.Query, environment: BindEnvironment) ->
     result_types = [(type_oid, typmod) for _, type_oid, typmod in body.fields] or [(body.result, -1)]
     scope, values = Scope(Shared(environment)), []
     try:
-        check_columns(body, query.outputs)
+        check_columns(body, query.outputs, environment.catalog)
         for output, (type_oid, typmod) in zip(query.outputs, result_types, strict=True):
             if output.type == oids.RECORD or (is_row_type(output.type) and output.type != type_oid):
                 return None

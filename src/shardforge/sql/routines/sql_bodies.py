@@ -82,7 +82,7 @@ def _results(frame: Frame, found: Rows) -> Any:
     if body.result == oids.VOID:
         return found.rows[0][0] if found.rows and [column.type for column in found.columns] == [oids.VOID] else None
     if found.rows and found.columns is not body.fitting:
-        check_columns(body, found.columns)
+        check_columns(body, found.columns, frame.host.catalog)
         body.fitting = found.columns
     is_whole_row = returns_whole_row(body, found.columns)
     if body.checked and found.rows:
@@ -130,7 +130,7 @@ def result_expression(body: Compiled, environment: BindEnvironment) -> tree.Expr
     if bound is None or not uses_only_inputs(body, bound):
         return None
     try:
-        check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),))
+        check_columns(body, (tree.OutputColumn(tree.ColumnId(0), "", bound.type),), environment.catalog)
         return cast(Scope(Shared(environment)), bound, body.result, -1)
     except QueryError:  # the call itself will report the error
         return None

@@ -9,6 +9,7 @@ Source: PostgreSQL 15, plpgsql_validator, check_sql_expr (pl_gram.y), fmgr_sql_v
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final
 
 from shardforge.encoding.storedtypes import multirange_of
@@ -17,9 +18,11 @@ from shardforge.sql.bind import BindEnvironment, bind_statement, bind_value
 from shardforge.sql.bind.definitions import marked
 from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce
 from shardforge.sql.bind.expressions.polymorphic import TYPES as POLYMORPHIC
+from shardforge.sql.bind.expressions.user_casts import cast_in_catalog
 from shardforge.sql.bind.tree import Expression, OutputColumn, Query
 from shardforge.sql.catalog.descriptors import Routine, Table, View
 from shardforge.sql.catalog.routines import inputs, outputs
+from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.parse import Node, Statement, checked, parse
 from shardforge.sql.routines.compilation import compiled
 from shardforge.sql.routines.extra_checks import Notice, extra_check
@@ -233,7 +236,7 @@ def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
         return
     if last is None:
         raise mismatch(body, "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
-    check_columns(body, last)
+    check_columns(body, last, environment.catalog)
 
 
 def returns_whole_row(body: Compiled, columns: Sequence[OutputColumn]) -> bool:
@@ -245,7 +248,7 @@ def returns_whole_row(body: Compiled, columns: Sequence[OutputColumn]) -> bool:
     return bool(body.fields) and columns[0].type in (body.result, oids.RECORD)
 
 
-def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
+def check_columns(body: Compiled, last: Sequence[OutputColumn], catalog: CatalogSnapshot) -> None:
     """Check that the last statement of an SQL body returns columns that match its result. Raises: 42P13."""
     if (body.result == oids.RECORD and not body.fields) or returns_whole_row(body, last):
         return
@@ -254,8 +257,9 @@ def check_columns(body: Compiled, last: Sequence[OutputColumn]) -> None:
         few = "too few" if len(last) < len(expected) else "too many"
         detail = "Final statement must return exactly one column."
         raise mismatch(body, f"Final statement returns {few} columns." if body.fields else detail)
+    casts = partial(cast_in_catalog, catalog)
     for position, (column, type_oid) in enumerate(zip(last, expected, strict=True), 1):
-        if type_oid not in POLYMORPHIC and not can_coerce(column.type, type_oid, Coercion.ASSIGNMENT):
+        if type_oid not in POLYMORPHIC and not can_coerce(column.type, type_oid, casts, Coercion.ASSIGNMENT):
             detail = f"Actual return type is {format_type(column.type)}."
             if body.fields:
                 detail = (

@@ -189,14 +189,14 @@ async def test_no_call_takes_another_function_for_lack_of_an_implicit_cast(sessi
         f"CREATE FUNCTION f(anyelement, int8) {SAYS('any')}",
         f"CREATE FUNCTION f(text, int) {SAYS('text')}",
     )
-    assert await answer(session, "SELECT m < 'b' FROM t") == "0A000"
-    assert await answer(session, "SELECT f(m, 1) FROM t") == "0A000"
-    assert await run(session, "SELECT m = 'a', s || m, f(m::text, 1) FROM t") == [(True, "Aa", "text")]
+    assert await run(session, "SELECT m < 'b', f(m, 1) FROM t") == [(True, "text")]
+    assert await run(session, "SELECT m = 'a', f(m::text, 1) FROM t") == [(True, "text")]
+    assert await answer(session, "SELECT s || m FROM t") == "42725"
 
 
 async def test_an_implicit_cast_to_jsonb_does_not_leave_its_values_to_be_joined_as_texts(session):
     await run(session, "CREATE CAST (varchar AS jsonb) WITH INOUT AS IMPLICIT")
-    assert await answer(session, "SELECT '[1]'::jsonb || '[2]'::varchar") == "0A000"
+    assert await run(session, "SELECT ('[1]'::jsonb || '[2]'::varchar)::text") == [("[1, 2]",)]
     assert await run(session, "SELECT n || 'a'::varchar, s::varchar || s::varchar FROM t") == [("1a", "AA")]
 
 

@@ -122,5 +122,9 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
         column_value = scope.use(column, scope, None)
         args = (cursor, Const(table.id, oids.OID), Const(position, oids.INT4), Const(table.name, oids.TEXT))
         key = Call(_KEY_OF, args, column_value.type, column_value.typmod, volatile="s", name="currtid2")
-        tests.append(make_operator(scope, ["="], column_value, key, None))
+        scope.shared.silent += 1  # bound like stored text, so that no user-defined cast can change the comparison
+        try:
+            tests.append(make_operator(scope, ["="], column_value, key, None))
+        finally:
+            scope.shared.silent -= 1
     return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))

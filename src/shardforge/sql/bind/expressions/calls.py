@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from shardforge.errors import QueryError
 from shardforge.sql.bind.definitions import stored_expression
 from shardforge.sql.bind.dispatch import bind, binds, location_of
-from shardforge.sql.bind.expressions import polymorphic
 from shardforge.sql.bind.expressions.casts import (
     EXPLICIT,
     IMPLICIT,
@@ -21,6 +20,7 @@ from shardforge.sql.bind.expressions.casts import (
     named_field,
     or_with_texts,
     require_implementation,
+    resolve_polymorphic,
     type_name,
     variant_of,
     with_user_text_casts,
@@ -171,6 +171,8 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         return None
     if len(name) == 1 and _is_temporary(scope, target):
         return None
+    if is_row_type(target) and not scope.shared.is_stored:  # releases up to 0.6.0 stored such calls as casts
+        return None
     made = _cast_by_call(scope, target, written, arguments, location)
     if made is not None:
         record_type(scope.shared, name, target)
@@ -182,7 +184,7 @@ def _cast_by_call(scope: Scope, target: int, written: str, arguments: Arguments,
         return _as_domain(scope, target, written, arguments, location)
     (source,) = arguments.types
     if source != oids.UNKNOWN:
-        path = pathway(target, source, EXPLICIT)
+        path = pathway(target, source, EXPLICIT, None)
         if path.kind == "io":
             if (source == oids.RECORD or is_row_type(source)) and category(target) == "S":
                 return None
@@ -340,11 +342,7 @@ def complete_arguments(
     row = found.row
     values, locations = _ordered_arguments(scope, found, arguments)
     declared = found.types if found.spread else row.proargtypes
-    try:
-        target_types, result = polymorphic.enforce([v.type for v in values], declared, row.prorettype)
-    except QueryError as error:
-        error.position = error.position or scope.shared.position(location)
-        raise
+    target_types, result = resolve_polymorphic(scope, [v.type for v in values], declared, row.prorettype, location)
     coerced = [
         value if value.type == target else coerce_type(scope, value, target, -1, IMPLICIT, at)
         for value, target, at in zip(values, target_types, locations, strict=True)

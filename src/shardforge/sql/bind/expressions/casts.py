@@ -13,9 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from operator import is_
-from typing import Any
 
-from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS
+from shardforge.encoding.storedtypes import RANGE_OIDS, ROW_OIDS, kind_of
 from shardforge.errors import DatabaseError, QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind_in, location_of
@@ -31,6 +30,7 @@ from shardforge.sql.bind.expressions.coercion import (
 )
 from shardforge.sql.bind.expressions.constants import by_column, read_literal
 from shardforge.sql.bind.expressions.polymorphic import ROWS_OF_TABLES
+from shardforge.sql.bind.expressions.user_casts import applied_cast, applied_casts, considered_casts
 from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.routines import proc_row
 from shardforge.sql.bind.scope import Node, Scope, Shared
@@ -51,7 +51,6 @@ from shardforge.sql.bind.tree import (
     Relabel,
     RowExpr,
 )
-from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, fields_of
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -69,8 +68,8 @@ IMPLICIT, ASSIGNMENT, EXPLICIT = Coercion.IMPLICIT, Coercion.ASSIGNMENT, Coercio
 UNTYPED = (Const, Param, Collated)
 """The node classes that can take their type from the context."""
 
-CASTING_TO_TEXT = {1285: 1283, 1290: 1289, 2003: 1258, 2004: 1258}
-"""Maps the polymorphic quote_literal, quote_nullable, textanycat and anytextcat to the text functions they call."""
+_CASTING_TO_TEXT = frozenset({1285, 1290, 2003, 2004})
+"""The polymorphic quote_literal, quote_nullable, textanycat and anytextcat."""
 
 _PASS_THROUGH_TYPES = frozenset(
     {oids.ANY, oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY}
@@ -169,6 +168,9 @@ def _coerced(
         return _coerce_unknown(scope, expression, target, typmod, location)
     if target in polymorphic.TYPES:
         return expression
+    path = pathway(target, source, context, applied_casts(scope.shared))
+    if path == pathways.BY_USER:
+        return _apply_user_cast(scope, expression, target, context)
     if (target == oids.RECORD and is_row_type(source)) or (
         target == oids.RECORD_ARRAY and is_row_type(pathways.element_of(source))
     ):
@@ -177,7 +179,6 @@ def _coerced(
         return _record_to_row(scope, expression, target, context, location)
     if _is_usable_as(scope.shared, expression, target):
         return _as_other_row(scope, expression, target)
-    path = pathway(target, source, context)
     return _convert(scope, expression, target, typmod, path, context, location)
 
 
@@ -297,10 +298,7 @@ def _convert(
         return _by_function(scope, expression, target, typmod, path.function, context, location)
     if path.kind == "array":
         source_element, element = pathways.element_of(expression.type), pathways.element_of(target)
-        item = Placeholder(source_element)
-        inner = _apply_user_cast(scope, item, element, context) or coerce_type(
-            scope, item, element, typmod, context, location
-        )
+        inner = coerce_type(scope, Placeholder(source_element), element, typmod, context, location)
         return ArrayCast(expression, inner, target)
     raise AssertionError(f"no conversion from {expression.type} to {target}")
 
@@ -372,28 +370,12 @@ def coerce_typmod(expression: Expression, typmod: int, context: Coercion, scope:
     return LengthCoercion(expression, target, typmod, context == EXPLICIT)
 
 
-def _user_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Binding | None:
-    """The function and method of a user-defined cast (CREATE CAST), or None."""
-    details = (context.name,)
-    known = shared.definition.recall(Sort.CAST, (), ends, details)
-    catalog: Any = shared.catalog  # stored text can be bound without a catalog
-    found = None if known is not None or catalog is None else catalog.routines.casts.get(ends)
-    if found is None or context < pathways.CONTEXTS[found[1].context]:
-        return known
-    if (shared.definition.is_fixed or shared.definition.is_spelled) and can_coerce(*ends, context):
-        return None  # the cast is newer than the text
-    known = Binding(Sort.CAST, (), ends, details, found[0].row.oid if found[1].method == "f" else 0, found[1].method)
-    shared.definition.record(known)
-    return known
-
-
-def _apply_user_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression | None:
-    """Convert `expression` with a user-defined cast. None if there is no such cast."""
-    found = _user_cast(scope.shared, (expression.type, target), context)
-    if found is None:
-        return None
+def _apply_user_cast(scope: Scope, expression: Expression, target: int, context: Coercion) -> Expression:
+    found = applied_cast(scope.shared, (expression.type, target), context)
+    assert found is not None, "the caller has found it"
     if found.value != "f":
-        return IoCast(expression, target) if found.value == "i" else Relabel(expression, target)
+        is_relabel = found.value == "b" and kind_of(expression.type) == kind_of(target)  # json is not stored as text is
+        return Relabel(expression, target) if is_relabel else IoCast(expression, target)
     row = proc_row(scope.shared, found.oid)
     assert row is not None, "a function is not dropped without its casts and their users"
     if _is_usable_as(scope.shared, expression, row.proargtypes[0]):
@@ -409,13 +391,19 @@ def _apply_user_cast(scope: Scope, expression: Expression, target: int, context:
 
 
 def with_user_text_casts(scope: Scope, function: int, args: list[Expression]) -> list[Expression]:
-    """Apply user-defined casts to text to the arguments of a function in `CASTING_TO_TEXT`.
+    """Apply user-defined casts to text to the arguments of a function in `_CASTING_TO_TEXT`.
 
     Such a function converts its arguments to text internally, and would ignore those casts.
     """
-    if function not in CASTING_TO_TEXT:
+    if function not in _CASTING_TO_TEXT:
         return args
-    return [(arg.type != oids.TEXT and _apply_user_cast(scope, arg, oids.TEXT, EXPLICIT)) or arg for arg in args]
+    casts = applied_casts(scope.shared)
+    return [
+        _apply_user_cast(scope, arg, oids.TEXT, EXPLICIT)
+        if pathway(oids.TEXT, arg.type, EXPLICIT, casts) == pathways.BY_USER
+        else arg
+        for arg in args
+    ]
 
 
 def cast_explicitly(scope: Scope, value: Expression, target: int, typmod: int, location: int | None) -> Expression:
@@ -437,12 +425,11 @@ def coerce_to_target(
     """`expression` as `target` with its modifier, or None when there is no such conversion."""
     if expression.type == target:
         return coerce_typmod(expression, typmod, context, scope)
-    user_cast = _apply_user_cast(scope, expression, target, context)
-    is_possible = can_coerce(expression.type, target, context)
-    if user_cast is None and not is_possible and not _is_usable_as(scope.shared, expression, target):
-        fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,))
+    is_possible = can_coerce(expression.type, target, applied_casts(scope.shared), context)
+    if not is_possible and not _is_usable_as(scope.shared, expression, target):
+        fits = target in polymorphic.TYPES and polymorphic.consistent((expression.type,), (target,), None)
         return expression if fits else None
-    coerced = user_cast or coerce_type(scope, expression, target, typmod, context, location)
+    coerced = coerce_type(scope, expression, target, typmod, context, location)
     return coerce_typmod(coerced, typmod, context, scope)
 
 
@@ -480,6 +467,17 @@ def returns_set(expression: Expression) -> bool:
     return isinstance(expression, Call) and expression.retset
 
 
+def resolve_polymorphic(
+    scope: Scope, actual: Sequence[int], declared: Sequence[int], result: int, location: int | None
+) -> tuple[tuple[int, ...], int]:
+    """The types that a call's arguments must be coerced to, and its result type. Raises: 42804."""
+    try:
+        return polymorphic.enforce(actual, declared, result, considered_casts(scope.shared))
+    except QueryError as error:
+        error.position = error.position or scope.shared.position(location)
+        raise
+
+
 def choose_common_type(
     scope: Scope,
     expressions: Sequence[Expression],
@@ -487,7 +485,7 @@ def choose_common_type(
     locations: Sequence[int | None],
 ) -> int:
     """The common type of a construct's parts. Raises 42804 when there is none."""
-    found = common_type([e.type for e in expressions])
+    found = common_type([e.type for e in expressions], considered_casts(scope.shared))
     if isinstance(found, int):
         return found
     left, right = found
@@ -505,7 +503,7 @@ def coerce_to_common(
     """Coerce one part of a construct to the common type."""
     if expression.type == target:
         return expression
-    if not can_coerce(expression.type, target):
+    if not can_coerce(expression.type, target, considered_casts(scope.shared)):
         raise scope.shared.error(
             f"{construct} could not convert type {type_name(scope, expression.type)} to " + type_name(scope, target),
             "42846",

@@ -1,5 +1,8 @@
 """Implements PostgreSQL's rules for which types convert to which, and how. They work only on oids. PURE.
 
+`pathway` is the only place that decides this. Its caller supplies the user-defined casts (`user_casts`), and only
+answers that involve none are cached.
+
 Source: PostgreSQL 15, src/backend/parser/parse_coerce.c (find_coercion_pathway, can_coerce_type, select_common_type),
 chapter 10.
 """
@@ -7,7 +10,7 @@ chapter 10.
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -26,8 +29,12 @@ class Coercion(enum.IntEnum):
     EXPLICIT = 2
 
 
+type UserCasts = Callable[[tuple[int, int], Coercion], object] | None
+"""Returns a true value if a user-defined cast converts (source, target) in a context. None if there are no casts."""
+
+
 class Pathway(NamedTuple):
-    """The method of a conversion: 'none', 'relabel', 'function' (with `function`, a pg_proc oid), 'io' or 'array'."""
+    """The method of a conversion: 'none', 'relabel', 'function' (a pg_proc oid), 'io', 'array' or 'user'."""
 
     kind: str
     function: int = 0
@@ -55,6 +62,7 @@ _UNSIGNED = frozenset((oids.OID, *REG_TYPES))
 RELABEL = Pathway("relabel", is_binary=True)
 BY_TEXT = Pathway("io")
 ARRAY = Pathway("array")
+BY_USER = Pathway("user")
 
 _TO_MULTIRANGE = 4281
 """The pg_proc oid of int4multirange(int4range). It is used for the cast of any user-defined range to its multirange."""
@@ -99,9 +107,25 @@ def array_type_of(oid: int) -> int:
     return 0 if found is None else found.array
 
 
-@lru_cache(maxsize=8192)
-def pathway(target: int, source: int, context: Coercion) -> Pathway:
+def pathway(target: int, source: int, context: Coercion, casts: UserCasts) -> Pathway:
     """The method by which a value of `source` converts to `target` in this context."""
+    built_in = _built_in_pathway(target, source, context)
+    if casts is None or target == source:
+        return built_in
+    if casts((source, target), context):
+        return BY_USER
+    return ARRAY if built_in == NONE and _converts_elements(target, source, context, casts) else built_in
+
+
+def _converts_elements(target: int, source: int, context: Coercion, casts: UserCasts) -> bool:
+    to_element, from_element = element_of(target), element_of(source)
+    if not (to_element and from_element) or target in (oids.OIDVECTOR, oids.INT2VECTOR):
+        return False
+    return pathway(to_element, from_element, context, casts) != NONE
+
+
+@lru_cache(maxsize=8192)
+def _built_in_pathway(target: int, source: int, context: Coercion) -> Pathway:
     if target == source:
         return RELABEL
     row = pgdata.casts().get((source, target))
@@ -117,10 +141,8 @@ def pathway(target: int, source: int, context: Coercion) -> Pathway:
         return BY_TEXT if row.castmethod == "i" else RELABEL
     if target in RANGE_OIDS and range_of(target) == source:
         return NONE if context < Coercion.EXPLICIT else Pathway("function", _TO_MULTIRANGE)
-    if target not in (oids.OIDVECTOR, oids.INT2VECTOR):
-        to_element, from_element = element_of(target), element_of(source)
-        if to_element and from_element and pathway(to_element, from_element, context) != NONE:
-            return ARRAY
+    if _converts_elements(target, source, context, None):
+        return ARRAY
     if context >= Coercion.ASSIGNMENT and category(target) == "S":
         return BY_TEXT
     if context >= Coercion.EXPLICIT and category(source) == "S":
@@ -128,19 +150,19 @@ def pathway(target: int, source: int, context: Coercion) -> Pathway:
     return NONE
 
 
-def can_coerce(source: int, target: int, context: Coercion = Coercion.IMPLICIT) -> bool:
+def can_coerce(source: int, target: int, casts: UserCasts, context: Coercion = Coercion.IMPLICIT) -> bool:
     """Whether one value can be converted. For polymorphic targets, use `can_coerce_all`."""
     return (
         source == target
         or target == oids.ANY
         or source == oids.UNKNOWN
-        or pathway(target, source, context) != NONE
+        or pathway(target, source, context, casts) != NONE
         or (source == oids.RECORD and is_row_type(target))
         or (target == oids.RECORD and is_row_type(source))
     )
 
 
-def can_coerce_all(sources: Sequence[int], targets: Sequence[int], context: Coercion = Coercion.IMPLICIT) -> bool:
+def can_coerce_all(sources: Sequence[int], targets: Sequence[int], casts: UserCasts) -> bool:
     """Whether arguments of the `sources` types can be passed to parameters of the `targets` types."""
     generic = False
     for source, target in zip(sources, targets, strict=True):
@@ -148,12 +170,12 @@ def can_coerce_all(sources: Sequence[int], targets: Sequence[int], context: Coer
             continue
         if target in polymorphic.TYPES:
             generic = True
-        elif not can_coerce(source, target, context):
+        elif not can_coerce(source, target, casts):
             return False
-    return not generic or polymorphic.consistent(sources, targets)
+    return not generic or polymorphic.consistent(sources, targets, casts)
 
 
-def common_type(types: Sequence[int]) -> int | tuple[int, int]:
+def common_type(types: Sequence[int], casts: UserCasts) -> int | tuple[int, int]:
     """The common type for UNION, CASE and similar constructs, or the conflicting pair if there is none."""
     chosen = types[0]
     if chosen != oids.UNKNOWN and all(t == chosen for t in types):
@@ -166,7 +188,7 @@ def common_type(types: Sequence[int]) -> int | tuple[int, int]:
         if chosen != oids.UNKNOWN:
             if category(candidate) != category(chosen):
                 return chosen, candidate
-            if is_preferred(chosen) or not can_coerce(chosen, candidate) or can_coerce(candidate, chosen):
+            if is_preferred(chosen) or not can_coerce(chosen, candidate, casts) or can_coerce(candidate, chosen, casts):
                 continue
         chosen = candidate
         seen = {oids.UNKNOWN, chosen}

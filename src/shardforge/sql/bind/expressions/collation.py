@@ -55,7 +55,7 @@ _MIN_MAX_FUNCTIONS: Final = frozenset(
 _CASE_FUNCTIONS: Final = ("lower", "upper", "initcap", "casefold")
 _BYTEA_EQUAL: Final = 1948  # the pg_proc oid of byteaeq
 _ORDER_DEPENDENT_NODES: Final = frozenset(
-    (tree.Call, tree.SortKey, tree.RowCompare, tree.ScalarArrayOp, tree.MinMax, tree.AggregateCall)
+    (tree.Call, tree.SortKey, tree.RowCompare, tree.ScalarArrayOp, tree.ArrayTest, tree.MinMax, tree.AggregateCall)
 )
 _DML_NODES: Final = frozenset((tree.Insert, tree.Update, tree.Delete))
 _STORED_EXPRESSION_FIELDS: Final = frozenset(("generated", "checks", "index_expressions", "index_predicates"))
@@ -182,6 +182,8 @@ class _Ordering:
                     )
             case tree.ScalarArrayOp(proc=proc, left=left, array=array):
                 return self._variant(proc, (left, array))
+            case tree.ArrayTest(left=left, array=array) if name := self._derivation.of_arguments((left, array)):
+                return lambda made: replace(made, test=replace(made.test, collation=name))
             case tree.MinMax(args=args) if order := order_for(args):
                 return lambda made: replace(made, order=order)
             case tree.AggregateCall():

@@ -42,7 +42,15 @@ from shardforge.sql.types.collation.values import Order, innermost, key_type
 from shardforge.sql.types.registry import format_type
 
 _EXPRESSIONS: Final = frozenset(EXPRESSIONS)
-_MERGING: Final = (tree.Call, tree.AggregateCall, tree.ScalarArrayOp, tree.Case, tree.Coalesce, tree.ArrayExpr)
+_MERGING: Final = (
+    tree.Call,
+    tree.AggregateCall,
+    tree.ScalarArrayOp,
+    tree.ArrayTest,
+    tree.Case,
+    tree.Coalesce,
+    tree.ArrayExpr,
+)
 """Expressions whose arguments must agree on one collation."""
 _CTYPES_SINCE: Final = 7  # the first database revision for which `Derivation.knows_ctypes` is true
 _ROWS: Final = (oids.RECORD, oids.RECORD_ARRAY)

@@ -15,6 +15,7 @@ from shardforge.scheduler.yielding import yield_point
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.casts import IMPLICIT
 from shardforge.sql.bind.expressions.coercion import REG_TYPES, Pathway, array_type_of, common_type, pathway
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Const
 from shardforge.sql.functions.registry import implementation
@@ -38,7 +39,7 @@ def member_array(scope: Scope, left: int, members: Members) -> Const | None:
     """The members of an IN list as an array of their common type with the left operand's type, `left`."""
     values = members.values
     types = _types(values)
-    common = common_type([left, *types.values()])
+    common = common_type([left, *types.values()], considered_casts(scope.shared))
     if not isinstance(common, int) or common == oids.RECORD:
         return None
     return _array(scope, values, types, common)
@@ -99,7 +100,7 @@ def _conversion(scope: Scope, source: int, target: int) -> Conversion | None:
         read = input_function(oids.NUMERIC, settings)
         steps.append(lambda value: read(str(value)))
     if source not in (oids.UNKNOWN, target):
-        steps += _cast_steps(pathway(target, source, IMPLICIT))
+        steps += _cast_steps(pathway(target, source, IMPLICIT, considered_casts(scope.shared)))
     if len(steps) < 2:
         return steps[0] if steps else None
     return partial(reduce, lambda value, step: step(value), steps)

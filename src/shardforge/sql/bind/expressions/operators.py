@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, binds, location_of
@@ -22,6 +21,7 @@ from shardforge.sql.bind.expressions.casts import (
     coerce_type,
     or_with_texts,
     require_implementation,
+    resolve_polymorphic,
     type_name,
     with_user_text_casts,
 )
@@ -39,11 +39,13 @@ from shardforge.sql.bind.expressions.resolution import (
     resolve_among,
     resolve_operator,
 )
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.extensions import sources
 from shardforge.sql.bind.routines import operator_by_oid, operators_on_path, proc_row, user_operators
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import (
     ArrayExpr,
+    ArrayTest,
     BooleanTest,
     BoolOp,
     Call,
@@ -51,10 +53,13 @@ from shardforge.sql.bind.tree import (
     Const,
     DistinctTest,
     Expression,
+    FieldSelect,
     NullIf,
     NullTest,
     Param,
+    Placeholder,
     RowCompare,
+    RowExpr,
     ScalarArrayOp,
 )
 from shardforge.sql.bind.typenames import strings
@@ -77,23 +82,24 @@ def _resolve(
     known = shared.definition.recall(Sort.OPERATOR, names, (left or 0, right))
     if known is not None:
         return operator_by_oid(shared.catalog, name, known.oid) or MISSING
+    casts = considered_casts(shared)
     if shared.definition.is_fixed:  # ALTER TABLE has changed a type
         rows = (operator_by_oid(shared.catalog, name, oid) for oid in shared.definition.overloads(Sort.OPERATOR, names))
         own = [row for row in rows if row is not None and pgdata.operator_by_oid(row.oid) is None]
-        return resolve_among(name, own, left, right, STORED)
+        return resolve_among(name, own, left, right, STORED, casts)
     among, own = sources(shared, names), user_operators(scope, names)
-    built_in = resolve_operator(name, left, right, among)
+    built_in = resolve_operator(name, left, right, among, casts)
     # The old storage format writes a user-defined operator as a function call, so an operator in such text is built in.
     # The exception is one that a construct only implies, like the = of NULLIF.
     if not own or (shared.definition.is_spelled and not is_implied and built_in is not MISSING):
         return built_in
     if shared.is_stored:  # stored text was resolved ignoring schema order, and must keep that meaning
         in_own_schema = len(names) > 1 and names[-2] != "pg_catalog"
-        return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among)
+        return resolve_among(name, own, left, right, among - pgdata.CORE if in_own_schema else among, casts)
     visible: dict[tuple[int, ...], OperatorCandidate] = {}
     for one in operators_on_path(scope, names, "l" if left is None else "b"):
         visible.setdefault(one.types, one)
-    return choose_operator(list(visible.values()), left, right)
+    return choose_operator(list(visible.values()), left, right, casts)
 
 
 def find_operator(
@@ -187,11 +193,7 @@ def _apply(
     types = tuple(a.type for a in args)
     result = row.oprresult
     if types != declared:
-        try:
-            targets, result = polymorphic.enforce(types, declared, result)
-        except QueryError as error:
-            error.position = error.position or scope.shared.position(location)
-            raise
+        targets, result = resolve_polymorphic(scope, types, declared, result, location)
         args = tuple(
             arg if arg.type == target else coerce_type(scope, arg, target, -1, IMPLICIT, location)
             for arg, target in zip(args, targets, strict=True)
@@ -232,28 +234,25 @@ def _is_query(node: Node | None) -> bool:
 
 
 def _bind_operator(scope: Scope, node: Node) -> Expression:
-    names = strings(node["name"])
-    location = node.get("location", 0)
-    left, right = node.get("lexpr"), node["rexpr"]
+    names, location = strings(node["name"]), node.get("location", 0)
+    if "lexpr" not in node:
+        return make_operator(scope, names, None, bind(scope, node["rexpr"]), location)
+    return _compare(scope, names, node["lexpr"], node["rexpr"], location)
+
+
+def _compare(scope: Scope, names: Sequence[str], left: Node, right: Node, location: int) -> Expression:
+    """Bind `left op right`. A row constructor is compared field by field with another one, or with a subquery."""
     left_items = _row_items(left)
     if left_items is not None:
         right_items = _row_items(right)
         if right_items is not None:
-            return compare_rows(
-                scope,
-                names,
-                bind_row_items(scope, left_items),
-                bind_row_items(scope, right_items),
-                location,
-            )
+            fields = bind_row_items(scope, left_items), bind_row_items(scope, right_items)
+            return compare_rows(scope, names, *fields, location)
         if _is_query(right):
             from shardforge.sql.bind.expressions.subqueries import compare_with_row
 
             return compare_with_row(scope, names, left_items, right["SubLink"], location)
-    if left is None:
-        return make_operator(scope, names, None, bind(scope, right), location)
-    bound_left = bind(scope, left)
-    return make_operator(scope, names, bound_left, bind(scope, right), location)
+    return make_operator(scope, names, bind(scope, left), bind(scope, right), location)
 
 
 def compare_rows(
@@ -313,9 +312,8 @@ def make_array_operator(
     array: Expression,
     use_or: bool,
     location: int | None,
-) -> Expression:
+) -> ScalarArrayOp | ArrayTest:
     """Bind `left op ANY (array)` if `use_or`, else `left op ALL (array)`."""
-    word = "ANY" if use_or else "ALL"
     if array.type == oids.UNKNOWN:
         element = oids.UNKNOWN
     else:
@@ -324,20 +322,22 @@ def make_array_operator(
             raise scope.shared.error("op ANY/ALL (array) requires array on right side", "42809", location)
     row = find_operator(scope, names, left.type, element, location, (left, array))
     declared = (row.oprleft, row.oprright)
-    targets, result = polymorphic.enforce((left.type, element), declared, row.oprresult)
+    targets, result = resolve_polymorphic(scope, (left.type, element), declared, row.oprresult, location)
     if result != oids.BOOL:
         raise scope.shared.error("op ANY/ALL (array) requires operator to yield boolean", "42809", location)
-    proc = pgdata.proc_by_oid(row.oprcode)
-    if proc is None or proc.proretset:
-        raise scope.shared.unsupported(f"{row.oprname} {word}", location)
-    require_implementation(scope.shared, proc, location)
-    array_type = array_over(scope, targets[1], location)
-    return ScalarArrayOp(
-        proc.oid,
-        coerce_type(scope, left, targets[0], -1, IMPLICIT, location),
-        coerce_type(scope, array, array_type, -1, IMPLICIT, location),
-        use_or,
-    )
+    proc = proc_row(scope.shared, row.oprcode)
+    if proc is None:
+        raise scope.shared.unsupported(f"operator {row.oprname}", location)
+    if proc.proretset:
+        raise scope.shared.error("op ANY/ALL (array) requires operator not to return a set", "42809", location)
+    left = coerce_type(scope, left, targets[0], -1, IMPLICIT, location)
+    array = coerce_type(scope, array, array_over(scope, targets[1], location), -1, IMPLICIT, location)
+    if proc.oid < FIRST_USER_OID:
+        require_implementation(scope.shared, proc, location)
+        return ScalarArrayOp(proc.oid, left, array, use_or)
+    pair = Placeholder(oids.RECORD)
+    test = _apply(scope, row, FieldSelect(pair, 0, left.type), FieldSelect(pair, 1, targets[1]), location)
+    return ArrayTest(left, array, test, use_or)
 
 
 def _any_or_all(use_or: bool) -> Callable[[Scope, Node], Expression]:
@@ -376,21 +376,7 @@ def _in_list(scope: Scope, node: Node) -> Expression:
         right = {"List": {"items": right[NAME].nodes()}}
     items: list[Node] = right["List"]["items"] if "List" in right else [right]
     if left_items is not None:
-        tests: list[Expression] = []
-        for item in items:
-            row = _row_items(item)
-            if row is None:
-                raise scope.shared.unsupported("a row compared with a value", location)
-            tests.append(
-                compare_rows(
-                    scope,
-                    names,
-                    bind_row_items(scope, left_items),
-                    bind_row_items(scope, row),
-                    location,
-                )
-            )
-        return _joined(tests, use_or)
+        return _joined([_row_member(scope, names, node["lexpr"], item, location) for item in items], use_or)
     left = bind(scope, node["lexpr"])
     bound = [(bind(scope, item), location_of(item)) for part in parts(items) for item in part]
     constants: list[tuple[Expression, int | None]] = []
@@ -401,7 +387,7 @@ def _in_list(scope: Scope, node: Node) -> Expression:
                 others.append(e)
             else:
                 constants.append((e, at))
-    tests = []
+    tests: list[Expression] = []
     array_test = _in_array(scope, names, left, constants, use_or, location) if len(constants) > 1 else None
     if array_test is None:
         others = [e for e, _ in bound]
@@ -411,6 +397,35 @@ def _in_list(scope: Scope, node: Node) -> Expression:
             meanings.listed[id(node)] = [not _has_own_column(scope, e) for e, _ in bound]
     tests += [make_operator(scope, names, left, e, location) for e in others]
     return _joined(tests, use_or)
+
+
+def _row_member(scope: Scope, names: Sequence[str], row: Node, item: Node, location: int) -> Expression:
+    """Compare a row constructor with a member of an IN list.
+
+    Another constructor is compared field by field, even under a cast. Any other member is compared as one record, in
+    which NULL fields are equal.
+    """
+    if "RowExpr" in item:
+        return _compare(scope, names, row, item, location)
+    member = bind(scope, item)
+    fields = cast_row_fields(scope, item, member)
+    if fields is None:
+        return make_operator(scope, names, bind(scope, row), member, location)
+    return compare_rows(scope, names, bind_row_items(scope, row["RowExpr"].get("args", [])), fields, location)
+
+
+def cast_row_fields(scope: Scope, node: Node, bound: Expression) -> Sequence[Expression] | None:
+    """The converted fields of `ROW(...)::type`, or None if the node is not such a cast.
+
+    A stored definition depends on these fields, and omits those that the type has gained since.
+    """
+    if "RowExpr" not in node.get("TypeCast", {}).get("arg", {}) or not isinstance(bound, RowExpr):
+        return None
+    row = scope.shared.recorded_row(bound)
+    if row is None:
+        return bound.args
+    names = scope.shared.definition.names_of(row)
+    return [arg for name, arg in zip(names, bound.args, strict=True) if scope.shared.definition.column(row, name)]
 
 
 def _joined(tests: list[Expression], use_or: bool) -> Expression:
@@ -426,10 +441,11 @@ def _in_array(
     location: int | None,
 ) -> Expression | None:
     """Bind an IN list as a comparison with one array. None if the members and `left` have no usable common type."""
-    common = common_type([left.type, *(e.type for e, _ in items)])
+    casts = considered_casts(scope.shared)
+    common = common_type([left.type, *(e.type for e, _ in items)], casts)
     if not isinstance(common, int) or common == oids.RECORD:
         return None
-    if not all(can_coerce(source, common) for source in {e.type for e, _ in items}):
+    if not all(can_coerce(source, common, casts) for source in {e.type for e, _ in items}):
         return None
     array_type = array_type_of(common)
     if not array_type:
@@ -480,15 +496,9 @@ def _between(*, negated: bool, symmetric: bool) -> Callable[[Scope, Node], Expre
         low, high = node["rexpr"]["List"]["items"]
 
         def within(a: Node, b: Node) -> Expression:
-            value_low, value_high = bind(scope, node["lexpr"]), bind(scope, node["lexpr"])
             first, second, word = ("<", ">", "or") if negated else (">=", "<=", "and")
-            return BoolOp(
-                word,
-                (
-                    make_operator(scope, (first,), value_low, bind(scope, a), location),
-                    make_operator(scope, (second,), value_high, bind(scope, b), location),
-                ),
-            )
+            ends = (first, a), (second, b)
+            return BoolOp(word, tuple(_compare(scope, (name,), node["lexpr"], end, location) for name, end in ends))
 
         once = within(low, high)
         if not symmetric:

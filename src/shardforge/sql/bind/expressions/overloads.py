@@ -1,25 +1,24 @@
 """Rejects a call for which PostgreSQL would choose a different function or operator.
 
-ShardForge chooses among overloads by base types and built-in casts only, both for new calls and for calls in stored
-definitions such as views. PostgreSQL also considers domains and user-defined implicit casts. When either is involved,
-this module computes PostgreSQL's choice. If it differs, the call fails with 0A000 instead of silently running another
-function.
+ShardForge chooses among overloads by base types only, both for new calls and for calls in stored definitions such as
+views. PostgreSQL also considers domains. When one is involved, this module computes PostgreSQL's choice. If it differs,
+the call fails with 0A000 instead of silently running another function.
 
 Source: PostgreSQL 15, src/backend/parser/parse_func.c (func_get_detail), parse_oper.c (binary_oper_exact).
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import unsupported
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.casts import CASTING_TO_TEXT
-from shardforge.sql.bind.expressions.coercion import can_coerce_all, category
+from shardforge.sql.bind.expressions.coercion import UserCasts, can_coerce_all, category
 from shardforge.sql.bind.expressions.declared_domains import Domains, with_output_domains
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, select_candidate
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.routines import declared_row, functions_on_path, operators_on_path
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.tree import Expression, Query
@@ -53,8 +52,7 @@ def check_function(
     if catalog is None:
         return
     actual = tuple(value.type for value in values)
-    casts = _implicit_casts(catalog, name[-1], actual)
-    if not casts and not any(p.domain for known in catalog.routines.named(name[-1]) for p in known.routine.parameters):
+    if not any(p.domain for known in catalog.routines.named(name[-1]) for p in known.routine.parameters):
         return
     overloads = []
     for one in functions_on_path(scope, name, len(actual), names, expand=expand):
@@ -62,7 +60,7 @@ def check_function(
         overloads.append(_Overload(one.row.oid, declared.types, one.types))
     domains = Domains(scope)
     given = tuple(domains.of(value) or value.type for value in values)
-    _check(f"function {name[-1]}", found.row.oid, _chosen(overloads, [given], actual, casts))
+    _check(f"function {name[-1]}", found.row.oid, _chosen(overloads, [given], actual, considered_casts(scope.shared)))
 
 
 def checked_operator(
@@ -82,10 +80,9 @@ def checked_operator(
     catalog = _catalog_of_new_text(scope)
     if catalog is None:
         return found
-    casts = _implicit_casts(catalog, name[-1], actual)
     user_routines = {known.row.oid: known.routine for known, _ in catalog.routines.operators(name[-1])}
     with_domains = {oid: routine for oid, routine in user_routines.items() if any(p.domain for p in routine.parameters)}
-    if not casts and not with_domains:
+    if not with_domains:
         return found
     candidates = list(operators_on_path(scope, name, "b" if len(actual) == 2 else "l"))
     overloads = []
@@ -98,10 +95,15 @@ def checked_operator(
     if len(actual) == 2 and actual.count(oids.UNKNOWN) == 1:  # a literal is assumed to have the other operand's type
         known = 1 - actual.index(oids.UNKNOWN)
         exact = [(given[known],) * 2, (actual[known],) * 2]
+    casts = considered_casts(scope.shared)
     chosen = _chosen(overloads, exact, actual, casts)
     if chosen is None:
         return found
-    if found.oprcode in with_domains and chosen.proc not in with_domains and can_coerce_all(actual, chosen.below):
+    if (
+        found.oprcode in with_domains
+        and chosen.proc not in with_domains
+        and can_coerce_all(actual, chosen.below, casts)
+    ):
         return candidates[overloads.index(chosen)].row
     _check(f"operator {name[-1]}", found.oprcode, chosen)
     return found
@@ -128,28 +130,12 @@ def _catalog_of_new_text(scope: Scope) -> CatalogSnapshot | None:
     return None if scope.shared.is_stored else scope.shared.catalog
 
 
-def _implicit_casts(catalog: CatalogSnapshot, name: str, actual: tuple[int, ...]) -> Collection[tuple[int, int]]:
-    """The user-defined implicit casts from these types.
-
-    I/O casts are ignored for = and <>, as they preserve equality.
-    """
-    return [
-        type_pair
-        for type_pair, (_, cast) in catalog.routines.casts.items()
-        if cast.context == "i" and type_pair[0] in actual and not (cast.method == "i" and name in ("=", "<>"))
-    ]
-
-
 def _chosen(
-    overloads: list[_Overload],
-    exact: Sequence[tuple[int, ...]],
-    actual: tuple[int, ...],
-    casts: Collection[tuple[int, int]],
+    overloads: list[_Overload], exact: Sequence[tuple[int, ...]], actual: tuple[int, ...], casts: UserCasts
 ) -> _Overload | None:
     """PostgreSQL's choice among overloads given in search path order; None if it would raise an error.
 
-    `exact` lists the argument types that count as an exact match, `actual` has the arguments' base types, and `casts`
-    has the (source, target) of each user-defined implicit cast.
+    `exact` lists the argument types that count as an exact match, and `actual` has the arguments' base types.
     """
     visible: dict[tuple[int, ...], _Overload] = {}
     bases: dict[int, int] = {}
@@ -159,16 +145,12 @@ def _chosen(
     for types in exact:
         if types in visible:
             return visible[types]
-    fitting = []
-    for one in visible.values():
-        converted = [ends[1] if ends in casts else ends[0] for ends in zip(actual, one.below, strict=True)]
-        if can_coerce_all(converted, one.below):
-            fitting.append(one)
+    fitting = [one for one in visible.values() if can_coerce_all(actual, one.below, casts)]
     if len(fitting) < 2:
         return fitting[0] if fitting else None
-    return select_candidate(actual, fitting, lambda oid: category(bases[oid]))
+    return select_candidate(actual, fitting, casts, lambda oid: category(bases[oid]))
 
 
 def _check(what: str, found: int, chosen: _Overload | None) -> None:
-    if chosen is not None and chosen.proc != found and chosen.proc != CASTING_TO_TEXT.get(found):
-        raise unsupported(f"choosing {what} by a domain or by a user-defined implicit cast", hint=_HINT)
+    if chosen is not None and chosen.proc != found:
+        raise unsupported(f"choosing {what} by a domain", hint=_HINT)

@@ -7,11 +7,15 @@ enforce_generic_type_consistency), section 38.2.5.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from shardforge.encoding.storedtypes import multirange_of, range_of, subtype_of
 from shardforge.errors import QueryError, unsupported
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import find_type, format_type
+
+if TYPE_CHECKING:
+    from shardforge.sql.bind.expressions.coercion import UserCasts
 
 _ELEMENTS = frozenset({oids.ANYELEMENT, oids.ANYNONARRAY, oids.ANYENUM})
 _COMPATIBLES = frozenset({oids.ANYCOMPATIBLE, oids.ANYCOMPATIBLENONARRAY})
@@ -36,7 +40,7 @@ def _array(oid: int) -> int:
     return found.array
 
 
-def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
+def consistent(actual: Sequence[int], declared: Sequence[int], casts: UserCasts) -> bool:
     """Whether the actual argument types resolve the polymorphic types consistently."""
     element = array = 0
     non_array = False
@@ -86,7 +90,7 @@ def consistent(actual: Sequence[int], declared: Sequence[int]) -> bool:
         return False
     if not compatible:
         return True
-    common = _common(compatible)
+    common = _common(compatible, casts)
     return isinstance(common, int) and (True not in ranges or subtype_of(ranges[True]) == common)
 
 
@@ -95,11 +99,11 @@ def _is_enum(oid: int) -> bool:
     return found is not None and found.kind == "e"
 
 
-def _common(types: Sequence[int]) -> int | tuple[int, int]:
+def _common(types: Sequence[int], casts: UserCasts) -> int | tuple[int, int]:
     from shardforge.sql.bind.expressions.coercion import can_coerce, common_type
 
-    found = common_type(types)
-    if isinstance(found, int) and not all(can_coerce(t, found) for t in types):
+    found = common_type(types, casts)
+    if isinstance(found, int) and not all(can_coerce(t, found, casts) for t in types):
         return types[0], found
     return found
 
@@ -107,13 +111,13 @@ def _common(types: Sequence[int]) -> int | tuple[int, int]:
 class _Solution:
     """The actual types that the polymorphic types of one call resolve to."""
 
-    def __init__(self, actual: Sequence[int], declared: Sequence[int]) -> None:
+    def __init__(self, actual: Sequence[int], declared: Sequence[int], casts: UserCasts) -> None:
         self.element = self.array = self.compatible = 0
         self.ranges: dict[bool, int] = {}
         """The range type for anycompatiblerange (True) and for anyrange (False)."""
         self._non_array = self._enum = False
         self._solve_elements(actual, declared)
-        self._solve_compatible(actual, declared)
+        self._solve_compatible(actual, declared, casts)
 
     def _solve_elements(self, actual: Sequence[int], declared: Sequence[int]) -> None:
         present = False
@@ -190,7 +194,7 @@ class _Solution:
                 detail=f"{format_type(known)} versus {format_type(given)}",
             )
 
-    def _solve_compatible(self, actual: Sequence[int], declared: Sequence[int]) -> None:
+    def _solve_compatible(self, actual: Sequence[int], declared: Sequence[int], casts: UserCasts) -> None:
         found = []
         present = False
         for given, declared_type in zip(actual, declared, strict=True):
@@ -218,7 +222,7 @@ class _Solution:
                 "could not determine polymorphic type anycompatible because input has type unknown",
                 "42804",
             )
-        common = _common(found)
+        common = _common(found, casts)
         if not isinstance(common, int):
             left, right = common
             raise QueryError(
@@ -247,9 +251,14 @@ class _Solution:
         return declared
 
 
-def enforce(actual: Sequence[int], declared: Sequence[int], result: int) -> tuple[tuple[int, ...], int]:
-    """The required argument types and the result type of a call. Raises: 42804 if the arguments are inconsistent."""
+def enforce(
+    actual: Sequence[int], declared: Sequence[int], result: int, casts: UserCasts = None
+) -> tuple[tuple[int, ...], int]:
+    """The required argument types and the result type of a call. Raises: 42804 if the arguments are inconsistent.
+
+    `casts` is not needed for arguments that are already converted.
+    """
     if result not in TYPES and not any(declared_type in TYPES for declared_type in declared):
         return tuple(declared), result
-    solution = _Solution(actual, declared)
+    solution = _Solution(actual, declared, casts)
     return tuple(map(solution.actual_type, declared)), solution.actual_type(result)

@@ -13,6 +13,7 @@ from functools import cache
 from shardforge.encoding.storedtypes import RANGE_OIDS, multirange_of, range_of, subtype_of
 from shardforge.sql import pgdata
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate, candidate, choose
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.extensions import stored_type_name
 from shardforge.sql.bind.scope import Scope
 from shardforge.sql.bind.typenames import record_type, user_type
@@ -50,7 +51,7 @@ def range_constructor(
     if oid not in RANGE_OIDS or not subtype_of(range_of(oid) or oid):
         return None
     usable = [candidate(row, len(actual), (), expand=expand) for row in _constructors(oid)]
-    found = choose(actual, [one for one in usable if one is not None])
+    found = choose(actual, [one for one in usable if one is not None], considered_casts(scope.shared))
     if not isinstance(found, FunctionCandidate):
         return None
     record_type(scope.shared, name, oid)

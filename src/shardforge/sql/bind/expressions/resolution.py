@@ -2,7 +2,8 @@
 
 As in PostgreSQL, an exact match wins. Otherwise `select_candidate` ranks the overloads that accept the arguments
 through implicit casts. The module works only on type oids and on rows of pg_operator and pg_proc. Lookups among
-built-in objects are cached. A `sources` argument names where they can come from: core PostgreSQL, or extensions.
+built-in objects are cached for all databases, so one with user-defined casts bypasses the cache. A `sources` argument
+names where built-in objects can come from: core PostgreSQL, or extensions.
 
 Source: PostgreSQL 15, chapter 10; src/backend/parser/parse_oper.c (oper, oper_select_candidate), parse_func.c
 (func_select_candidate, func_get_detail), src/backend/catalog/namespace.c (FuncnameGetCandidates).
@@ -16,7 +17,7 @@ from functools import lru_cache
 from typing import Protocol
 
 from shardforge.sql import pgdata
-from shardforge.sql.bind.expressions.coercion import can_coerce_all, category, is_preferred
+from shardforge.sql.bind.expressions.coercion import UserCasts, can_coerce_all, category, is_preferred
 from shardforge.sql.types import oids
 
 
@@ -72,7 +73,7 @@ def _best[C: _HasTypes](candidates: list[C], score: Callable[[C], int]) -> list[
 
 
 def select_candidate[C: _HasTypes](
-    actual: Sequence[int], candidates: list[C], category_of: Callable[[int], str] = category
+    actual: Sequence[int], candidates: list[C], casts: UserCasts, category_of: Callable[[int], str] = category
 ) -> C | None:
     """The best of several candidates that all accept the arguments; None when there is no single best.
 
@@ -102,7 +103,7 @@ def select_candidate[C: _HasTypes](
     distinct = {actual[i] for i in known}
     if len(distinct) == 1:
         assumed = [actual[known[0]]] * len(actual)
-        fitting = [c for c in remaining if can_coerce_all(assumed, c.types)]
+        fitting = [c for c in remaining if can_coerce_all(assumed, c.types, casts)]
         if len(fitting) == 1:
             return fitting[0]
     return None
@@ -159,29 +160,43 @@ def operator_candidates(rows: Iterable[pgdata.OperatorRow], kind: str) -> tuple[
     )
 
 
-@lru_cache(maxsize=16384)
 def resolve_operator(
-    name: str, left: int | None, right: int, sources: frozenset[str] | None = None
+    name: str, left: int | None, right: int, sources: frozenset[str] | None = None, casts: UserCasts = None
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
     """The operator for operands of these types. `left` is None for a prefix operator.
 
     `sources` lists where to search. The default is core PostgreSQL and the extensions of the operands' types.
     """
+    return (_cached_operator if casts is None else _shipped_operator)(name, left, right, sources, casts)
+
+
+def _shipped_operator(
+    name: str, left: int | None, right: int, sources: frozenset[str] | None, casts: UserCasts
+) -> pgdata.OperatorRow | Ambiguous | Missing:
     if sources is None:
         sources = pgdata.CORE | {pgdata.extension_of(left or 0), pgdata.extension_of(right)}
-    return choose_operator(shipped_operators(name, "l" if left is None else "b", sources), left, right)
+    return choose_operator(shipped_operators(name, "l" if left is None else "b", sources), left, right, casts)
+
+
+_cached_operator = lru_cache(maxsize=16384)(_shipped_operator)
 
 
 def resolve_among(
-    name: str, own: Sequence[pgdata.OperatorRow], left: int | None, right: int, sources: frozenset[str]
+    name: str,
+    own: Sequence[pgdata.OperatorRow],
+    left: int | None,
+    right: int,
+    sources: frozenset[str],
+    casts: UserCasts,
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
     """Resolve an operator as `resolve_operator` does, with user-defined operators among the candidates."""
     kind = "l" if left is None else "b"
-    return choose_operator((*shipped_operators(name, kind, sources), *operator_candidates(own, kind)), left, right)
+    candidates = (*shipped_operators(name, kind, sources), *operator_candidates(own, kind))
+    return choose_operator(candidates, left, right, casts)
 
 
 def choose_operator(
-    candidates: Sequence[OperatorCandidate], left: int | None, right: int
+    candidates: Sequence[OperatorCandidate], left: int | None, right: int, casts: UserCasts
 ) -> pgdata.OperatorRow | Ambiguous | Missing:
     """The operator for operands of these types among the candidates."""
     if not candidates:
@@ -196,12 +211,12 @@ def choose_operator(
     for candidate in candidates:
         if candidate.types == assumed:
             return candidate.row
-    fitting = [c for c in candidates if can_coerce_all(actual, c.types)]
+    fitting = [c for c in candidates if can_coerce_all(actual, c.types, casts)]
     if not fitting:
         return MISSING
     if len(fitting) == 1:
         return fitting[0].row
-    best = select_candidate(actual, fitting)
+    best = select_candidate(actual, fitting, casts)
     return AMBIGUOUS if best is None else best.row
 
 
@@ -271,30 +286,36 @@ def function_candidates(
     return tuple(deduplicated([c for c in found if c is not None]))
 
 
-@lru_cache(maxsize=16384)
 def resolve_function(
-    name: str,
-    actual: tuple[int, ...],
-    names: tuple[str, ...] = (),
-    expand: bool = True,
-    sources: frozenset[str] = pgdata.CORE,
+    name: str, actual: tuple[int, ...], names: tuple[str, ...], expand: bool, sources: frozenset[str], casts: UserCasts
 ) -> FunctionCandidate | Ambiguous | Missing:
     """The built-in function for arguments of these types. If it is MISSING, a one-argument call can still be a cast."""
-    return choose(actual, function_candidates(name, len(actual), names, expand, sources))
+    return (_cached_function if casts is None else _shipped_function)(name, actual, names, expand, sources, casts)
 
 
-def choose(actual: tuple[int, ...], candidates: Sequence[FunctionCandidate]) -> FunctionCandidate | Ambiguous | Missing:
+def _shipped_function(
+    name: str, actual: tuple[int, ...], names: tuple[str, ...], expand: bool, sources: frozenset[str], casts: UserCasts
+) -> FunctionCandidate | Ambiguous | Missing:
+    return choose(actual, function_candidates(name, len(actual), names, expand, sources), casts)
+
+
+_cached_function = lru_cache(maxsize=16384)(_shipped_function)
+
+
+def choose(
+    actual: tuple[int, ...], candidates: Sequence[FunctionCandidate], casts: UserCasts
+) -> FunctionCandidate | Ambiguous | Missing:
     """Choose the function for these argument types among candidates that accept this number of arguments."""
     earlier = [c for c in candidates if c.row.oid not in pgdata.LATER_VECTOR_OIDS]
-    if len(earlier) < len(candidates) and (found := choose(actual, earlier)) is not MISSING:
+    if len(earlier) < len(candidates) and (found := choose(actual, earlier, casts)) is not MISSING:
         return found
     for exact in candidates:
         if exact.types == actual:
             return AMBIGUOUS if exact.has_twin else exact
-    fitting = [c for c in candidates if can_coerce_all(actual, c.types)]
+    fitting = [c for c in candidates if can_coerce_all(actual, c.types, casts)]
     if not fitting:
         return MISSING
-    best = fitting[0] if len(fitting) == 1 else select_candidate(actual, fitting)
+    best = fitting[0] if len(fitting) == 1 else select_candidate(actual, fitting, casts)
     return AMBIGUOUS if best is None or best.has_twin else best
 
 

@@ -18,6 +18,7 @@ from shardforge.sql.bind.expressions.casts import (
     type_name,
 )
 from shardforge.sql.bind.expressions.coercion import can_coerce, element_of, part_of
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.scope import Node, Scope
 from shardforge.sql.bind.tree import Const, Expression, Subscript
 from shardforge.sql.types import oids
@@ -103,7 +104,7 @@ def bind_keys(scope: Scope, steps: list[Node]) -> tuple[_Pair, ...]:
         bound = bind(scope, node)
         target = oids.TEXT
         if bound.type != oids.UNKNOWN:
-            fits = [t for t in (oids.INT4, oids.TEXT) if can_coerce(bound.type, t, IMPLICIT)]
+            fits = [t for t in (oids.INT4, oids.TEXT) if can_coerce(bound.type, t, considered_casts(scope.shared))]
             if len(fits) != 1:
                 raise scope.shared.error(
                     f"subscript type {type_name(scope, bound.type)} is not supported",

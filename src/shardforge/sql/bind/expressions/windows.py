@@ -12,6 +12,7 @@ from shardforge.sql.bind.expressions.calls import Arguments, complete_arguments
 from shardforge.sql.bind.expressions.casts import IMPLICIT, coerce_to_specific, coerce_type, resolve_unknown, type_name
 from shardforge.sql.bind.expressions.coercion import can_coerce
 from shardforge.sql.bind.expressions.resolution import FunctionCandidate
+from shardforge.sql.bind.expressions.user_casts import considered_casts
 from shardforge.sql.bind.placement import check_window
 from shardforge.sql.bind.query.sorting import require_order, sort_key
 from shardforge.sql.bind.scope import Node, Scope, WindowDefinition
@@ -226,7 +227,7 @@ def _range_offset(scope: Scope, bound: Expression, key: int, location: int | Non
             "0A000",
             location,
         )
-    if not can_coerce(bound.type, target):
+    if not can_coerce(bound.type, target, considered_casts(scope.shared)):
         raise scope.shared.error(
             "RANGE with offset PRECEDING/FOLLOWING is not supported for column type "
             f"{type_name(scope, key)} and offset type {type_name(scope, bound.type)}",

@@ -8,10 +8,10 @@ from __future__ import annotations
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind.dispatch import bind, location_of
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, EXPLICIT, coerce_to_specific, coerce_type, coerce_typmod
-from shardforge.sql.bind.expressions.coercion import category
+from shardforge.sql.bind.expressions.coercion import BY_TEXT, category, pathway
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Node, Scope
-from shardforge.sql.bind.tree import Const, Expression, Placeholder, XmlColumn, XmlTable
+from shardforge.sql.bind.tree import Const, Expression, IoCast, Placeholder, XmlColumn, XmlTable
 from shardforge.sql.bind.typenames import WrittenType, written_type
 from shardforge.sql.types import oids
 from shardforge.sql.types.registry import format_type
@@ -52,9 +52,17 @@ def _column(scope: Scope, node: Node) -> XmlColumn:
     if category(target.oid) in ("P", "X"):
         raise scope.shared.error(f'column "{name}" has pseudo-type {format_type(target.oid)}', "42P16", location)
     path = _operand(scope, node["colexpr"], oids.TEXT) if "colexpr" in node else Const(name, oids.TEXT)
-    read = _fitted(scope, coerce_type(scope, Placeholder(oids.TEXT), target.oid, -1, EXPLICIT, location), target)
+    read = _fitted(scope, _from_text(scope, target.oid, location), target)
     default = _fitted(scope, _operand(scope, node["coldefexpr"], target.oid), target) if "coldefexpr" in node else None
     return XmlColumn(name, path, read, default, bool(node.get("is_not_null")), target.oid, target.typmod)
+
+
+def _from_text(scope: Scope, target: int, location: int | None) -> Expression:
+    """Convert a column's text to its type. As in PostgreSQL, no user-defined cast replaces the input function."""
+    text = Placeholder(oids.TEXT)
+    if pathway(target, oids.TEXT, EXPLICIT, None) == BY_TEXT:
+        return IoCast(text, target)
+    return coerce_type(scope, text, target, -1, EXPLICIT, location)
 
 
 def _fitted(scope: Scope, value: Expression, target: WrittenType) -> Expression:

@@ -445,6 +445,22 @@ class ScalarArrayOp(CachesFacts):
 
 
 @tree_node
+class ArrayTest:
+    """left op ANY|ALL (array), for an operator that calls a user-defined function.
+
+    `test` calls it on the two fields of a `Placeholder`, which are the left value and one element. Unlike the function
+    of a `ScalarArrayOp`, it may accept NULL and have side effects.
+    """
+
+    left: Expression
+    array: Expression
+    test: Expression
+    use_or: bool
+    type: int = 16
+    typmod: int = -1
+
+
+@tree_node
 class RowCompare(CachesFacts):
     """A row comparison such as `(a, b) < (c, d)`. `op` is <, <=, > or >=.
 
@@ -543,6 +559,7 @@ Expression = (
     | Subscript
     | SubscriptAssignment
     | ScalarArrayOp
+    | ArrayTest
     | RowCompare
     | Subquery
 )

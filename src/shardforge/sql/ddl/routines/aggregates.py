@@ -131,7 +131,7 @@ def _function(ddl: Ddl, node: Node, types: list[int]) -> tuple[ProcRow, int]:
 
 
 def _is_binary_coercible(given: int, target: int) -> bool:
-    return target in (*TYPES, oids.ANY, oids.RECORD) or pathway(target, given, Coercion.IMPLICIT).is_binary
+    return target in (*TYPES, oids.ANY, oids.RECORD) or pathway(target, given, Coercion.IMPLICIT, None).is_binary
 
 
 def _check_moving(ddl: Ddl, given: dict[str, Any], types: list[int]) -> None:

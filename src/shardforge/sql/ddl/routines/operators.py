@@ -115,7 +115,7 @@ def _function(ddl: Ddl, names: list[str], types: tuple[int, ...]) -> Routine:
     for row in pgdata.procs_named(name) + pgdata.newer_procs_named(name):
         pairs = zip(types, row.proargtypes, strict=False)
         fits = len(row.proargtypes) == len(types) and all(declared in (given, *TYPES) for given, declared in pairs)
-        if fits and can_coerce_all(types, row.proargtypes) and schema_name in (None, "pg_catalog"):
+        if fits and can_coerce_all(types, row.proargtypes, None) and schema_name in (None, "pg_catalog"):
             return carrier(ddl, row.oid)
     arguments = ", ".join(format_type(oid, None) for oid in types)
     raise QueryError(f"function {shown(schema_name, name)}({arguments}) does not exist", "42883")

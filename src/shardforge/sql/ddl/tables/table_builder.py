@@ -484,7 +484,7 @@ async def add_foreign_key(ddl: Ddl, table: Table, definition: ForeignKeyDefiniti
 
 def check_key_columns(ddl: Ddl, source: Table, key: ForeignKey, target: Table) -> None:
     """Raises: 42804 or 42P21 unless a foreign key can compare its columns with the referenced ones."""
-    check_comparable(source, key, target)
+    check_comparable(source, key, target, ddl.catalog, ddl.store.coordinator.cluster_version)
     if ddl.catalog.database.postgresql_version < 18:
         return
     for own, other in zip(key.columns, key.target_columns, strict=True):

@@ -27,6 +27,8 @@ from shardforge.sql.types.registry import is_array, is_row_type
 
 _CONTEXTS: Final = {"COERCION_IMPLICIT": "i", "COERCION_ASSIGNMENT": "a", "COERCION_EXPLICIT": "e"}
 _TEXTIN: Final = 46
+_TEXTUAL: Final = frozenset({oids.TEXT, oids.VARCHAR, oids.JSON})
+"""Types that PostgreSQL stores alike. A cast to json still checks the syntax here."""
 
 
 def _types(ddl: Ddl, first: Node, second: Node) -> tuple[int, int]:
@@ -90,6 +92,8 @@ def check_cast_owner(ddl: Ddl, source: int, target: int) -> None:
 def _check_binary_compatible(ddl: Ddl, source: int, target: int) -> None:
     if ddl.ctx.access is not None:
         raise QueryError("must be superuser to create a cast WITHOUT FUNCTION", "42501")
+    if {source, target} <= _TEXTUAL:
+        return
     if not kind_of(source) or kind_of(source) != kind_of(target) or kind_of(source) == "enum":
         raise QueryError("source and target data types are not physically compatible", "42P17")
 

@@ -12,7 +12,7 @@ from functools import cache, partial
 from typing import Any
 
 from shardforge import limits
-from shardforge.scheduler.yielding import parts
+from shardforge.scheduler.yielding import each, parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.execute.expressions.calls import implementation_of, is_strict
@@ -57,6 +57,27 @@ def _scalar_array_op(expression: tree.ScalarArrayOp, layout: Layout) -> Function
     if by_set:
         return _array_member(found, left, array_of_row, key, expression, few=FEW if depends is Dependence.ROW else 0)
     return _any_of(found, left, lambda row, ctx: _elements(array_of_row(row, ctx)), expression)
+
+
+@compiles(tree.ArrayTest)
+def _array_test(expression: tree.ArrayTest, layout: Layout) -> Function:
+    left, array_of_row = compile_expression(expression.left, layout), compile_expression(expression.array, layout)
+    test, use_or = compile_expression(expression.test, {}), expression.use_or
+
+    def array_test(row: Any, ctx: Any) -> Any:
+        value, array = left(row, ctx), array_of_row(row, ctx)
+        if array is None:
+            return None
+        result: bool | None = not use_or
+        for item in each(array.elements):
+            outcome = test(((value, item),), ctx)
+            if outcome is None:
+                result = None
+            elif outcome == use_or:
+                return use_or
+        return result
+
+    return array_test
 
 
 def _row_independent_items(elements: tuple[tree.Expression, ...]) -> Function:

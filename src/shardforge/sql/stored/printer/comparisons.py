@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from shardforge.errors import QueryError
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.expressions.coercion import element_of
-from shardforge.sql.bind.expressions.operators import find_operator, make_array_operator, make_operator
+from shardforge.sql.bind.expressions.operators import cast_row_fields, find_operator, make_array_operator, make_operator
 from shardforge.sql.bind.scope import Node
 from shardforge.sql.bind.typenames import strings
 from shardforge.sql.catalog.quoting import quote_identifier
@@ -98,6 +98,10 @@ def _compared(p: Printer, names: Sequence[str], left: Node, right: Node) -> Term
     a, b = _row_members(p, left), _row_members(p, right)
     if a is None or b is None:
         return _binary(p, names, _member(p, left), _member(p, right))
+    return _compared_rows(p, names, a, b)
+
+
+def _compared_rows(p: Printer, names: Sequence[str], a: list[Member], b: list[Member]) -> Term:
     if names[-1] in ("=", "<>") or len(a) == 1:
         pairs = [_binary(p, names, x, y) for x, y in zip(a, b, strict=True)]
         return _joined(p, Kind.AND if names[-1] == "=" else Kind.OR, *pairs)
@@ -133,7 +137,6 @@ def _array_comparison(
     """`left op ANY (array)`; `text` prints the array in the type that the operator takes."""
     value = p.value(left)
     array_op = make_array_operator(p.writer_scope, names, value, array, word == "ANY", None)
-    assert isinstance(array_op, tree.ScalarArrayOp), "that is what it makes"
     element = element_of(array.type) or oids.UNKNOWN
     name = _operator_name(p, names, value.type, element, (array_op.left.type, element_of(array_op.array.type)))
     a, b = (p.operand(term, Kind.OPEN) for term in (p.converted(left, array_op.left), text(array_op.array)))
@@ -161,7 +164,7 @@ def _in_list(p: Printer, node: Node) -> Term:
     bound = p.value({"A_Expr": node})
     first = bound.args[0] if isinstance(bound, tree.BoolOp) else bound
     terms: list[Term] = []
-    if isinstance(first, tree.ScalarArrayOp):
+    if isinstance(first, tree.ScalarArrayOp | tree.ArrayTest):
         marks = p.meanings.listed.get(id(node), [True] * len(items))  # the binder skips some constants
         marked = list(zip(items, marks, strict=True))
         listed = [item for item, is_listed in marked if is_listed]
@@ -174,8 +177,27 @@ def _in_list(p: Printer, node: Node) -> Term:
             return written if coerced.type == array.type else p.cast(written, array.type, coerced.type)
 
         terms.append(_array_comparison(p, names, left, array, "ALL" if names[-1] == "<>" else "ANY", converted))
-    terms += [_compared(p, names, left, item) for item in items]
+    terms += [_compared_member(p, names, left, item) for item in items]
     return reduce(partial(_joined, p, Kind.AND if names[-1] == "<>" else Kind.OR), terms)
+
+
+def _compared_member(p: Printer, names: Sequence[str], left: Node, item: Node) -> Term:
+    """The comparison with a member of an IN list. There, a row constructor under a cast is compared field by field."""
+    row = _row_members(p, left)
+    fields = None if row is None or "TypeCast" not in item else cast_row_fields(p.writer_scope, item, p.value(item))
+    if row is None or fields is None:
+        return _compared(p, names, left, item)
+    given = members(p, item["TypeCast"]["arg"]["RowExpr"].get("args", []))
+    return _compared_rows(p, names, row, [_cast_field(p, *pair) for pair in zip(given, fields, strict=True)])
+
+
+def _cast_field(p: Printer, member: Member, field: tree.Expression) -> Member:
+    """A field of a row constructor, with the cast that the cast of the whole row applies to it."""
+    is_literal = member.value.type == oids.UNKNOWN
+    term, source = member_term(p, member, shown=False), field.type if is_literal else member.value.type
+    if source != field.type or field.typmod not in (-1, member.value.typmod):
+        term = p.cast(term, source, field.type, field.typmod)
+    return Member(field, None, term)
 
 
 def _distinct(p: Printer, node: Node, *, negated: bool) -> Term:

@@ -22,6 +22,7 @@ from shardforge.sql.bind.dispatch import bind
 from shardforge.sql.bind.expressions.coercion import Coercion, can_coerce, pathway
 from shardforge.sql.bind.expressions.constants import value_of
 from shardforge.sql.bind.expressions.rows import fields_of, known_fields
+from shardforge.sql.bind.expressions.user_casts import applied_cast, considered_casts
 from shardforge.sql.bind.scope import Node, Scope, Shared
 from shardforge.sql.catalog.collations import collatable
 from shardforge.sql.catalog.object_names import collation_name
@@ -161,7 +162,8 @@ class Printer:
         term = self.term(node)
         if source == made.type:
             return term if keeps_domain or not term.domain else self.cast(term, source, source)
-        implicit = made.type not in _ANY_ROW and source not in _ANY_ROW and can_coerce(source, made.type)
+        casts = considered_casts(self.writer_scope.shared)
+        implicit = made.type not in _ANY_ROW and source not in _ANY_ROW and can_coerce(source, made.type, casts)
         return self.cast(term, source, made.type) if implicit else term
 
     def field_names(self, row: tree.Expression) -> dict[str, str]:
@@ -180,10 +182,18 @@ class Printer:
         if term.kind is Kind.CONSTANT and source == target and not domain:
             return Term(f"{term.core}::{name}", Kind.CALL)
         text = self.operand(term, Kind.OPEN) if self.style.pretty else f"({term.text})"
-        cast_path = pathway(target, source, Coercion.EXPLICIT)
-        by_function = typmod >= 0 or (cast_path.kind == "function" and not cast_path.is_binary)
+        by_function = typmod >= 0 or self._calls_function(source, target)
         kind = Kind.CALL if by_function and not domain else Kind.CLOSED if term.is_closed else Kind.OPEN
         return Term(f"{text}::{name}", kind, domain=domain)
+
+    def _calls_function(self, source: int, target: int) -> bool:
+        """Whether PostgreSQL casts between these types with a function."""
+        shared = self.writer_scope.shared
+        own = (applied_cast(shared, (source, target), context) for context in Coercion)
+        if (found := next(filter(None, own), None)) is not None:
+            return found.value == "f"
+        cast_path = pathway(target, source, Coercion.EXPLICIT, None)
+        return cast_path.kind == "function" and not cast_path.is_binary
 
     def collated(self, term: Term, node: Node) -> Term:
         """`term COLLATE name`, from a CollateClause."""
