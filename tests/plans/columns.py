@@ -128,7 +128,7 @@ def text_of(type_: str, rank: int) -> str:
 
 
 def quoted(text: str | None) -> str:
-    return "NULL" if text is None else f"'{text}'"
+    return "NULL" if text is None else "'" + text.replace("'", "''") + "'"
 
 
 def constant(type_: str, rank: int | None) -> str:

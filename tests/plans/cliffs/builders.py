@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import psycopg
 from psycopg.adapt import PyFormat, Transformer
 
 from tests.combinations.schemas import Dice
-from tests.plans.cliffs.cases import Case, Parts, Probe, drawn
+from tests.plans.cliffs.cases import Case, Parts, Probe, drawn, with_a_null
 from tests.plans.cliffs.shop import KEYS, SHOP
 from tests.plans.slots import UNKNOWN, Filled
 
@@ -69,17 +70,23 @@ class Builder(NamedTuple):
             condition = dice.choice(sorted(self.broad))
         changes = condition not in self.broad and dice.chance(20)
         (ending,) = drawn(dice, [self.changes], 0) if changes else drawn(dice, [self.queries], 10)
-        number, bound = dice.choice(KEYS), dice.chance(50)
-        return Case(SHOP, (condition, addition, ending), lambda parts: self._probe(parts, number, bound=bound))
+        return Case(SHOP, (condition, addition, ending), partial(self._probe, seed))
 
-    def _probe(self, parts: Parts, number: int, *, bound: bool) -> Probe:
+    def _probe(self, seed: int, parts: Parts) -> Probe:
+        dice = Dice(f"values {seed}")
+        bound = dice.chance(50)
+        first, second = (self._sent(parts, number).filled(bound=bound) for number in dice.sample(KEYS, 2))
+        # A change whose condition is optional would write every row.
+        nulls = () if parts[2] in self.changes else with_a_null(dice, second)
+        return Probe(first, ordered=_is_ordered(first.text), again=(second, *nulls))
+
+    def _sent(self, parts: Parts, number: int) -> CaughtError:
         condition, addition, ending = parts
         try:
             query = self.additions[addition](self.filters[condition](number), number)
             {**self.queries, **self.changes}[ending](query, number)
         except CaughtError as caught:
-            filled = caught.filled(bound=bound)
-            return Probe(filled, ordered=_is_ordered(filled.text))
+            return caught
         raise AssertionError(f"{parts} has sent nothing")
 
 

@@ -24,6 +24,7 @@ _LARGE = range(1, 401)
 _SMALL = (*_LARGE[:50], *_LARGE[-50:])
 _TRIED = (5, 6, 395, 396)
 _FEW = 20
+_GEOMETRIC = ("point", "box", "polygon", "circle")
 _COMPARISONS = ("=", "<>", "<", "<=", ">", ">=")
 _OPERATORS = """SELECT amname, opcname, own.typname, oprname, other.typname, amoppurpose = 'o',
         coalesce((SELECT turned.oprname FROM pg_operator turned WHERE turned.oid = o.oprcom), '')
@@ -173,7 +174,7 @@ class OperatorFeed:
             kind, detail = f"comparisons under {one.method}", f"{one.class_name} {one.name}"
         else:
             kind, detail = f"{one.method} {one.class_name}", one.name
-        return Case(one.data(), (kind,), partial(self._probe, one, seed), detail)
+        return Case(one.data(), (kind,), partial(self._probe, one, seed), detail, one.type in _GEOMETRIC)
 
     def _probe(self, one: Operator, seed: int, _: Parts) -> Probe:
         dice = Dice(f"operator {seed}")

@@ -84,4 +84,4 @@ def _statements(products: int) -> tuple[str, ...]:
     return *tables, *rows, *(f"CREATE INDEX ON {index}" for index in _INDEXES), f"ANALYZE {', '.join(_TABLES)}"
 
 
-SHOP = Data(_statements(PRODUCTS), _statements(4 * PRODUCTS))
+SHOP = Data(_statements(PRODUCTS), _statements(4 * PRODUCTS), ("product", "product", "variant", "stock", "review"))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 from tests.combinations.schemas import Dice
-from tests.plans.cliffs.cases import Case, Parts, Probe, drawn
+from tests.plans.cliffs.cases import Case, Parts, Probe, drawn, with_a_null
 from tests.plans.cliffs.shop import KEYS, SHOP
 from tests.plans.slots import Filled
 
@@ -99,13 +99,20 @@ def case(seed: int) -> Case:
     dice = Dice(f"wrapped {seed}")
     shapes = *drawn(dice, [SHAPES], 10), *drawn(dice, [SHAPES], 65)
     parts = *shapes, *drawn(dice, [WRAPPERS], 10), *drawn(dice, [CONDITIONS], 35), *drawn(dice, [USES], 60)
-    return Case(SHOP, parts, partial(_probe, dice.choice(_TABLES), dice.choice(KEYS), dice.chance(50)))
+    return Case(SHOP, parts, partial(_probe, seed))
 
 
-def _probe(table: str, number: int, bound: bool, parts: Parts) -> Probe:
+def _probe(seed: int, parts: Parts) -> Probe:
+    dice = Dice(f"values {seed}")
+    table, numbers, bound = dice.choice(_TABLES), dice.sample(KEYS, 2), dice.chance(50)
     inner, outer, wrapper, condition, use = parts
     query = SHAPES[outer].format(q=SHAPES[inner].format(q=table))
     relation, *making = (text.format(q=query) for text in WRAPPERS[wrapper])
     rest, *needed = CONDITIONS[condition]
-    text = USES[use].format(rest=f"{relation} x {rest.format(n='$1' if bound else number)}")
-    return Probe(Filled(text, ("int4",), (str(number),)) if bound else Filled(text), setup=(*making, *needed))
+    text = USES[use].format(rest=f"{relation} x {rest}")
+    first, second = (
+        Filled(text.format(n="$1"), ("int4",), (str(number),)) if bound else Filled(text.format(n=number))
+        for number in numbers
+    )
+    nulls = with_a_null(dice, second) if text.startswith("SELECT") else ()
+    return Probe(first, setup=(*making, *needed), again=(second, *nulls))
