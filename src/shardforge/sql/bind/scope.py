@@ -111,6 +111,8 @@ class Shared:
         """
         self.new_clause = ""
         """The clause of the table expression being defined. Empty for queries and for stored expressions."""
+        self.has_user_casts: bool | None = None
+        """Whether the catalog has a user-defined cast. None until needed, as plans depend on the lookup."""
         self.names_ctid = False
         self.silent = 0
         """The nesting depth of stored text.

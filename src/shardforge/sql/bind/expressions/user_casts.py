@@ -32,8 +32,10 @@ def applied_casts(shared: Shared) -> UserCasts:
 
 
 def _may_have_casts(shared: Shared) -> bool:
-    catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
-    return shared.definition.has_user_casts or (catalog is not None and bool(catalog.routines.casts))
+    if shared.has_user_casts is None:
+        catalog: CatalogSnapshot | None = shared.catalog  # stored text can be bound without a catalog
+        shared.has_user_casts = catalog is not None and bool(catalog.routines.casts)
+    return shared.has_user_casts or shared.definition.has_user_casts
 
 
 def _is_considered(shared: Shared, ends: tuple[int, int], context: Coercion) -> bool:
