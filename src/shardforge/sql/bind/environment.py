@@ -104,6 +104,8 @@ class BindEnvironment:
     """The session's settings, which also determine whose policies apply. Stored text is bound without a session."""
     defines: bool = False
     """Whether the statement is bound only to be stored, as for CREATE VIEW. No policies or rules apply to it."""
+    validates: bool = False
+    """Whether the statement is bound only to validate a quoted function body."""
     parameter_types: list[int | None] = field(default_factory=list)
     parameter_domains: dict[int, int] = field(default_factory=dict)
     """The domains (or arrays of domains) reported to clients instead of the base types, by zero-based
@@ -137,6 +139,11 @@ class BindEnvironment:
     last_column: int = 0
     last_cte: int = 0
     """The highest column id and CTE number already in use, if the result will be embedded in another statement."""
+
+    @property
+    def runs(self) -> bool:
+        """Whether the statement is bound to run, so that the checks of PostgreSQL's planner and executor apply."""
+        return not (self.defines or self.validates)
 
     def for_definition(self, meanings: Resolutions | None = None) -> BindEnvironment:
         """A copy for binding a view, rule, policy or routine body only to resolve its names.

@@ -140,10 +140,10 @@ def with_constants[B: tree.BoundStatement](bound: B) -> tuple[B, DatabaseError |
     return bound, None, (GivenConstants(bound) or None) if planning.computes_params or planning.nulls else None
 
 
-def constant_of(expression: Expression) -> tree.Const | None:
-    """Fold an expression to a constant that holds for all parameters. Returns None if it is not constant, or fails."""
+def constant_of(expression: Expression, params: Sequence[Any] | None = None) -> tree.Const | None:
+    """Fold an expression to a constant, for `params` or else for all parameters. None if it varies, or fails."""
     try:
-        value = _Planning(expression).value(expression)
+        value = _Planning(expression, params).value(expression)
     except DatabaseError:
         return None
     return tree.Const(value, expression.type, expression.typmod) if _state(value) is None else None

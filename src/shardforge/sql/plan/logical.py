@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, is_noticed, of_node
 from shardforge.sql.bind.tree import ColumnId, Expression
@@ -285,11 +286,18 @@ def rejects_null(condition: Expression, columns: set[ColumnId]) -> bool:
             return is_null_with(arg, columns)
         case tree.NullTest(arg=arg, negated=True, row=False):
             return is_null_with(arg, columns)
-        case tree.BooleanTest(arg=arg, test="true" | "false", negated=False):
+        case tree.BooleanTest(arg=arg, test=test, negated=negated) if negated == (test == "unknown"):
             return is_null_with(arg, columns)
         case Implied(condition=inner):
             return rejects_null(inner, columns)
+        case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=True) if _is_strict(proc):
+            return is_null_with(left, columns) or is_null_with(array, columns)  # an empty array gives false
     return is_null_with(condition, columns)
+
+
+def _is_strict(proc: int) -> bool:
+    row = pgdata.proc_by_oid(proc)
+    return row is not None and row.proisstrict
 
 
 def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from shardforge.errors import DatabaseError
-from shardforge.sql.bind import tree
+from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import BoundStatement, OutputColumn
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -21,6 +21,7 @@ from shardforge.sql.plan.context import PATHS
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.explain import Audience, explain_lines
 from shardforge.sql.plan.guards import NOTHING_KNOWN, Guards, Known, Lineage, OpenGuards
+from shardforge.sql.plan.joins.locked_sides import GivenLocks, locked_side_error
 from shardforge.sql.plan.partition_scans import Reading, readings_in
 from shardforge.sql.plan.rules import RULES
 
@@ -49,8 +50,8 @@ class Plan:
     query: tree.Query | None = None
     """The bound query, so that a large query can run on columnar storage instead. None for other statements."""
     failure: DatabaseError | None = None
-    """The error that execution raises before it reads anything (see `constants`)."""
-    given: GivenConstants | None = None
+    """The error that execution raises before it reads anything (see `constants` and `joins.locked_sides`)."""
+    given: GivenConstants | GivenLocks | None = None
     """The check for errors that the parameter values cause before anything is read."""
     open_guards: OpenGuards | None = None
     """The conditions on the parameters under which a variant should run instead, if there are any (see `guards`)."""
@@ -83,7 +84,10 @@ def plan(
     - `known`: the values of guards. The plan is then a variant, which is valid only if the true ones are true.
     """
     statement, guards = bound, Guards(bound, known)
-    bound, failure, given = with_constants(bound)
+    bound, failure, constants = with_constants(bound)
+    given: GivenConstants | GivenLocks | None = constants
+    if failure is None and (refusal := locked_side_error(bound)) is not None:
+        failure, given = (None, GivenLocks(bound, constants)) if walk.has(bound, tree.Param) else (refusal, None)
     has_barrier, disabled = hides_rows(bound), switched_off(off)
     if has_barrier:
         bound, disabled = with_numbered_barriers(bound, {}), disabled - GUARDING_RULES

@@ -29,6 +29,7 @@ from shardforge.sql.catalog.table_parts import ForeignKey
 from shardforge.sql.plan.constants import GivenConstants
 from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.guards import Lineage
+from shardforge.sql.plan.joins.locked_sides import GivenLocks
 from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types import oids
 from shardforge.sql.types.values import Array
@@ -36,7 +37,7 @@ from shardforge.storage.rows.rowcodec import RowCodec
 
 _SHARED: Final = -1
 """Used instead of a slot number for a value that all copies share."""
-_TABLE_FREE_TYPES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, RowCodec, Lineage)
+_TABLE_FREE_TYPES: Final = (type(None), float, bytes, Enum, IndexColumn, GivenConstants, GivenLocks, RowCodec, Lineage)
 _BY_INDEX_OID: Final = ("index_expressions", "index_predicates", "assumed")
 """The fields that are mappings with the oids of indexes as their keys."""
 

@@ -9,6 +9,7 @@ Source: PostgreSQL 15, plpgsql_validator, check_sql_expr (pl_gram.y), fmgr_sql_v
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -219,6 +220,7 @@ def _answer(node: Node, environment: BindEnvironment) -> Node | None:
 
 def _check_sql(body: Compiled, environment: BindEnvironment) -> None:
     last: tuple[OutputColumn, ...] | None = None
+    environment = replace(environment, validates=True)
     for fragment in body.statements:
         statement = parse(fragment.text)[0]
         node, last = statement.node, None

@@ -58,7 +58,7 @@ def arbiters_of(
         name = infer["conname"]
         for index in table.indexes:
             if index.constraint and index.name == name:
-                if index.exclusion and updating:
+                if index.exclusion and updating and scope.shared.env.runs:
                     raise QueryError("ON CONFLICT DO UPDATE not supported with exclusion constraints", "42809")
                 return {index.id: (index, ())}
         raise scope.shared.error(f'constraint "{name}" for table "{table.name}" does not exist', "42704")
@@ -73,7 +73,7 @@ def arbiters_of(
             assumptions = _implying_assumptions(scope, table, index, conditions, ids) if fits else None
             if assumptions is not None:
                 found[index.id] = (index, assumptions)
-    if not found and not scope.shared.env.defines:  # restoring a dump creates routines before indexes
+    if not found and scope.shared.env.runs:  # restoring a dump creates routines before indexes
         raise QueryError(NO_ARBITER, "42P10")
     return found
 

@@ -30,10 +30,10 @@ def open_target(scope: Scope, node: Node, verb: str) -> ChangeTarget:
     if variables is not None and "schemaname" not in node and variables.relation(name):
         raise scope.shared.error(f'relation "{name}" cannot be the target of a modifying statement', "0A000")
     found = lookup_relation(scope, node)  # never a WITH query, even one of that name
-    if isinstance(found, Table) and found.query is not None and not node.get("computed"):
+    env, event = scope.shared.env, verb[0].lower()
+    if isinstance(found, Table) and found.query is not None and env.runs and not node.get("computed"):
         raise scope.shared.error(f'cannot change materialized view "{found.name}"', "42809")
     if isinstance(found, Table | View):
-        env, event = scope.shared.env, verb[0].lower()
         ruled = None if env.defines else rules_due(env.catalog, found, node, event, replica=env.settings.replica)
         if ruled is not None:
             raise _not_rewritten(scope, ruled.rules)

@@ -237,7 +237,7 @@ def open_relation(scope: Scope, node: Node, alias: str) -> RangeItem:
 
 
 def _require_populated(scope: Scope, table: Table) -> None:
-    if not table.populated and not scope.shared.env.defines:
+    if not table.populated and scope.shared.env.runs:
         raise scope.shared.error(
             f'materialized view "{table.name}" has not been populated',
             "55000",
@@ -268,6 +268,7 @@ def open_view(scope: Scope, view: View, alias: str) -> SubqueryItem:
         for c, o in zip(columns, query.outputs, strict=False)
     ]
     item.barrier = view.has_option("security_barrier")
+    item.has_own_locks = bool(scope.locking) and "lockingClause" in select_of(view)
     item.relation_id = view.id
     item.relation_name = view.name
     item.row_type = view.type_oid
@@ -287,8 +288,10 @@ def bind_view(scope: Scope, view: View, alias: str = "") -> Query:
     try:
         if view.search_path:
             shared.env.search_path = view.search_path
+        # A definition does not depend on whether a view's rows can be locked, because the view can be replaced.
+        query = _push_down_locking(scope, alias, select_of(view)) if shared.env.runs else select_of(view)
         with shared.env.needs.in_view(view):
-            return bind_query(Scope(shared), _push_down_locking(scope, alias, select_of(view)))
+            return bind_query(Scope(shared), query)
     finally:
         shared.silent -= 1
         shared.env.search_path = path
@@ -370,6 +373,7 @@ def _bind_subselect(scope: Scope, node: Node) -> RangeItem:
         scope.hidden.add(UNNAMED_SUBQUERY)
     item.aliased = True
     item.lateral = lateral
+    item.has_own_locks = "lockingClause" in node["subquery"]["SelectStmt"]
     rename_columns(scope, item, alias_node)
     scope.register(item.columns)
     return item

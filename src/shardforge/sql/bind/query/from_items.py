@@ -204,12 +204,14 @@ class VirtualItem(RangeItem):
 class SubqueryItem(RangeItem):
     """A subquery or view. Its columns are the query's outputs, with the same ids."""
 
-    __slots__ = ("barrier", "query", "unnamed")
+    __slots__ = ("barrier", "has_own_locks", "query", "unnamed")
 
     def __init__(self, shared: Shared, query: Query, alias: str | None) -> None:
         super().__init__(alias)
         self.query = query
         self.barrier = False
+        self.has_own_locks = False
+        """Whether the query has a locking clause of its own, in addition to any that it inherits."""
         self.unnamed = False
         """Whether it has no alias, so that it cannot be referenced by name."""
         self.columns = [RangeColumn(o.name, o.type, o.typmod, self, o.table, o.attnum, o.column) for o in query.outputs]

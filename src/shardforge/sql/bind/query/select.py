@@ -31,7 +31,7 @@ from shardforge.sql.bind.query.from_clause import bind_from
 from shardforge.sql.bind.query.from_items import RangeItem, RelationItem
 from shardforge.sql.bind.query.group_clause import bind_group_clause
 from shardforge.sql.bind.query.grouping import Keys, Regrouping, Set
-from shardforge.sql.bind.query.locking import LOCK_CLAUSES, Locks, bind_locking
+from shardforge.sql.bind.query.locking import Locks, bind_locking, first_clause
 from shardforge.sql.bind.query.sorting import require_equality, require_order, sort_key
 from shardforge.sql.bind.query.targets import Target, bind_targets, find_target, resolve_unknown_targets
 from shardforge.sql.bind.scope import NamespaceEntry, Node, RangeColumn, Scope
@@ -205,8 +205,6 @@ def bind_limit(scope: Scope, node: Node) -> tuple[Expression | None, Expression 
 
 
 def _check_lockable(select: Select, node: Node) -> None:
-    strength = node["lockingClause"][0]["LockingClause"]["strength"]
-    word = LOCK_CLAUSES[strength]
     scope = select.scope
     problem = None
     if "distinctClause" in node:
@@ -222,7 +220,7 @@ def _check_lockable(select: Select, node: Node) -> None:
     elif scope.has_srf:
         problem = "set-returning functions in the target list"
     if problem is not None:
-        raise scope.shared.error(f"{word} is not allowed with {problem}", "0A000")
+        raise scope.shared.error(f"{first_clause(node)} is not allowed with {problem}", "0A000")
 
 
 # ---------------------------------------------------------------- VALUES
@@ -244,7 +242,7 @@ def _bind_values(scope: Scope, node: Node) -> Select:
         _bind_sort(select, node["sortClause"])
     select.limit = bind_limit(scope, node)
     if "lockingClause" in node:
-        raise scope.shared.error("FOR UPDATE cannot be applied to VALUES", "0A000")
+        raise scope.shared.error(f"{first_clause(node)} cannot be applied to VALUES", "0A000")
     return select
 
 

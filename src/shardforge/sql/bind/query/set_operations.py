@@ -15,6 +15,7 @@ from shardforge.sql.bind.expressions.casts import (
     common_typmod,
 )
 from shardforge.sql.bind.query.from_items import RelationItem
+from shardforge.sql.bind.query.locking import first_clause
 from shardforge.sql.bind.query.select import Select, bind_limit, bind_query, bind_simple, finish
 from shardforge.sql.bind.query.sorting import require_equality, sort_key
 from shardforge.sql.bind.query.targets import Target, find_target
@@ -160,7 +161,7 @@ def join_branches(scope: Scope, op: str, keep_all: bool, left: Branch, right: Br
 def bind_set_operation(scope: Scope, node: Node) -> Query:
     """A set operation with its ORDER BY and LIMIT."""
     if "lockingClause" in node:
-        raise scope.shared.error("FOR UPDATE is not allowed with UNION/INTERSECT/EXCEPT", "0A000")
+        raise scope.shared.error(f"{first_clause(node)} is not allowed with UNION/INTERSECT/EXCEPT", "0A000")
     query = combine(scope, node)
     relation = query.root
     if "sortClause" in node:

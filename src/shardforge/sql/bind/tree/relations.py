@@ -273,6 +273,11 @@ class LockRows:
     """0 key share, 1 share, 2 no key update, 3 update: txn.LockStrength."""
     policy: str
     """'block', 'error' (NOWAIT) or 'skip' (SKIP LOCKED)."""
+    nullable: tuple[ColumnId, ...] = ()
+    """Columns of the FROM items that the clause covers, and that are written on the nullable side of an outer join.
+
+    The planner rejects the statement unless those joins reduce to inner joins (`plan/joins/locked_sides.py`).
+    """
 
 
 Relation = (
