@@ -67,12 +67,12 @@ SYSTEM_TYPES: Final = dict(SYSTEM_COLUMNS.values()) | {ROW_KEY: oids.BYTEA, DATE
 class RowItem(RelationItem):
     """A range item for a single table row that is supplied rather than scanned. Its column ids are preassigned."""
 
-    __slots__ = ("owner", "xmax")
+    __slots__ = ("supplied",)
 
     def __init__(self, table: Table, alias: str, ids: Mapping[int, ColumnId]) -> None:
         super().__init__(alias, Values((), ()))
-        self.xmax = ids.get(XMAX)
-        self.owner = ids.get(TABLE_OID)
+        self.supplied = {attnum: column for attnum, column in ids.items() if attnum < 0}
+        """The system columns that are supplied with the row, by attnum."""
         self._set_table(table)
         for column in self.columns:
             column.id = ids[column.attnum]

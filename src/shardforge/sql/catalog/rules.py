@@ -6,11 +6,12 @@ Source: PostgreSQL 15, src/include/catalog/pg_rewrite.h; chapter 41.4 of the man
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
 from shardforge.sql.catalog.bindings import StoredBindings
+from shardforge.versions import ClusterVersion, Declared
 
 INSERT, UPDATE, DELETE = "i", "u", "d"
 EVENTS: Final = {INSERT: "INSERT", UPDATE: "UPDATE", DELETE: "DELETE"}
@@ -34,6 +35,8 @@ class Rule(msgspec.Struct, frozen=True):
     depends_on_columns: tuple[tuple[int, int], ...] = ()
     depends_on_types: tuple[int, ...] = ()
     bindings: StoredBindings = None
+    system_columns: Annotated[tuple[str, ...], Declared(ClusterVersion.V0_7, copied=True)] = ()
+    """The system columns of `old` and `new` that the condition and actions read."""
 
     @property
     def replaces(self) -> bool:

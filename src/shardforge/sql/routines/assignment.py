@@ -21,6 +21,7 @@ from shardforge.sql.bind.expressions.collation import ordered
 from shardforge.sql.bind.expressions.declared_domains import DomainCollation
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.scope import Shared
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.bind.tree import ColumnId, Expression, OutputColumn, Param, SubscriptAssignment
 from shardforge.sql.catalog.descriptors import fields_of
 from shardforge.sql.execute.expressions import Function, compile_expression
@@ -157,6 +158,8 @@ def _row_for_access(frame: Frame, name: str, value: Record | None, type_oid: int
 
 def _place(record: Record, name: str, field: str) -> int:
     if field not in record.names:
+        if field in SYSTEM_COLUMNS:
+            raise QueryError(f'cannot assign to system column "{field}"', "0A000")
         raise QueryError(f'record "{name}" has no field "{field}"', "42703")
     return record.names.index(field)
 

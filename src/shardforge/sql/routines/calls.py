@@ -30,7 +30,7 @@ from shardforge.sql.bind.tree import ColumnId, OutputColumn
 from shardforge.sql.catalog.descriptors import Routine, Trigger
 from shardforge.sql.catalog.privileges import Need
 from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, RoutineIndex, outputs
-from shardforge.sql.catalog.trigger_functions import function_for
+from shardforge.sql.catalog.trigger_functions import function_for, function_name
 from shardforge.sql.catalog.typenames import has_stored_types, name_types
 from shardforge.sql.execute.dml.triggers import Event
 from shardforge.sql.execute.expressions import compile_expression
@@ -53,6 +53,7 @@ from shardforge.sql.routines.row_checks import FieldDomains
 from shardforge.sql.routines.sql_bodies import Arguments, Suspended, compile_as_expression, run_sql
 from shardforge.sql.routines.statements import Returned, block, output_row, returned_row
 from shardforge.sql.routines.syntax import Fragment, Target
+from shardforge.sql.routines.system_columns import named_columns
 from shardforge.sql.routines.triggers import begin, event_trigger_body, result_of, trigger_body
 from shardforge.sql.routines.validation import check_returns
 from shardforge.sql.routines.variables import Names
@@ -419,6 +420,11 @@ class Routines:
         finally:
             self.trigger_depth -= 1
             view.leave()
+
+    def reads_old_xmin(self, trigger: Trigger) -> bool:
+        """Whether a trigger's function or WHEN condition may read OLD.xmin."""
+        source = "" if function_name(trigger) else self._routine(trigger.routine).source
+        return ("old", "xmin") in named_columns(source, trigger.condition)
 
     def _trigger_frame(self, trigger: Trigger, event: Event) -> Frame:
         built_in, table = function_for(trigger, event.table.name), event.table

@@ -48,6 +48,8 @@ class Compiled:
     """All SQL fragments of a PL/pgSQL body."""
     condition: Fragment | None = None
     """The WHEN condition, if this is the body of a trigger."""
+    has_system_columns: bool = False
+    """Whether a trigger's body has variables for system columns of OLD or NEW."""
     routine: Routine | None = None
     found: int = -1
     """Slot of FOUND."""

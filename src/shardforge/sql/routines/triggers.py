@@ -17,6 +17,7 @@ from shardforge.sql.routines.compilation import Types, name_in_contexts, read
 from shardforge.sql.routines.frame import Compiled, Frame
 from shardforge.sql.routines.row_checks import as_returned
 from shardforge.sql.routines.syntax import Fragment
+from shardforge.sql.routines.system_columns import declare, named_columns, set_system_columns
 from shardforge.sql.routines.variables import Names, Variable
 from shardforge.sql.stored.triggers import condition_tree
 from shardforge.sql.types import oids
@@ -54,6 +55,8 @@ def trigger_body(
     body = Compiled(name_in_contexts(routine, environment), "plpgsql", variables, oids.TRIGGER, returns_set=False)
     body.routine = routine
     read(body, routine.source, names, Types(environment, variables), environment.settings)
+    if trigger is not None:
+        declare(body, named_columns(routine.source, trigger.condition))
     if trigger is not None and table is not None and trigger.condition is not None:
         tree = condition_tree(environment.catalog, table, trigger)
         body.condition = Fragment(sql_of(trigger.condition), names, 0, tree=tree)
@@ -90,6 +93,8 @@ def begin(frame: Frame, trigger: Trigger, event: Event) -> None:
         frozen(event.transition.old) if trigger.old_table and event.transition else None,
         frozen(event.transition.new) if trigger.new_table and event.transition else None,
     ]
+    if frame.body.has_system_columns:
+        set_system_columns(frame, trigger, event)
 
 
 def result_of(frame: Frame, trigger: Trigger, event: Event, value: Any) -> Record | None:

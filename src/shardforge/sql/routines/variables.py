@@ -67,6 +67,8 @@ class Variable:
     cursor: CursorQuery | None = None
     collation: str = ""
     """Its declared collation; "" to use that of the routine's arguments, or else of its domain."""
+    system_columns: tuple[tuple[str, int], ...] = ()
+    """For OLD and NEW of a trigger: the name and the slot of each system column that the body names."""
 
 
 @dataclass(slots=True, eq=False)
@@ -150,6 +152,9 @@ class VariableResolver:
         if found is None:
             return None
         slot, rest = found
+        for name, hidden in self._variables[slot].system_columns:
+            if len(rest) == 1 and rest[0] == name:
+                slot, rest = hidden, ()
         variable = self._variables[slot]
         expression = self._collated(Param(slot, variable.type, variable.typmod), catalog)
         path = [slot]

@@ -35,7 +35,7 @@ from shardforge.sql.bind.dml.view_columns import (
 )
 from shardforge.sql.bind.known_columns import source_names
 from shardforge.sql.bind.names import column_name
-from shardforge.sql.bind.tables import column_default
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS, column_default
 from shardforge.sql.catalog.descriptors import Column, Table, View
 from shardforge.sql.catalog.rules import INSERT, Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -103,6 +103,12 @@ def typed(value: Node, column: Column) -> Node:
     return {"TypeCast": {"arg": value, "typeName": parse_type_name(text), MARK: definition_of(*value.values())}}
 
 
+def system_column(name: str) -> Column:
+    """Describe a system column like a column of a table."""
+    attnum, type_oid = SYSTEM_COLUMNS[name]
+    return Column(attnum, name, type_oid)
+
+
 # ---- the rows that a statement affects -----------------------------------------------------------
 
 
@@ -160,12 +166,18 @@ class StatementRows:
         given: Node = self.node["relation"]
         return {**given, "reveals": self.relation.id} if self._uses_base_names else given
 
-    def rows(self) -> Node:
-        """The SELECT that returns the affected rows."""
+    def rows(self, system: Sequence[str]) -> Node:
+        """The SELECT that returns the affected rows, with these system columns.
+
+        As in PostgreSQL, those of `new` are NULL in an INSERT, and equal those of `old` in an UPDATE.
+        """
         if self.kind == "InsertStmt":
-            return self._insert_rows_query()
+            query = self._insert_rows_query()
+            nulls = [target(typed(_NULL, system_column(name)), f"new.{name}") for name in system]
+            return {**query, "targetList": [*query["targetList"], *nulls]}
         sides = _SIDES if self.kind == "UpdateStmt" else _SIDES[:1]
-        targets = [target(self.value(side, c.name), f"{side}.{c.name}") for side in sides for c in self.columns]
+        names = [*(column.name for column in self.columns), *system]
+        targets = [target(self.value(side, name), f"{side}.{name}") for side in sides for name in names]
         return select(targets, self._from(self.range_var()), self._where())
 
     def asked(self) -> Node:
@@ -367,6 +379,8 @@ def replaced(
 
     def column_of(side: str, name: str) -> Node:
         column = definition.column(relation, name)
+        if column is None and name in SYSTEM_COLUMNS and isinstance(relation, Table):
+            return value(side, name)
         if column is None:
             raise QueryError(f"column {side}.{name} does not exist", "42703")
         return value(side, column.name)

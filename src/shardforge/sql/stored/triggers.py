@@ -12,7 +12,7 @@ from shardforge.sql.bind.definitions import assigned, definition_of, stored_expr
 from shardforge.sql.bind.dispatch import bind_in
 from shardforge.sql.bind.expressions.casts import coerce_boolean
 from shardforge.sql.bind.scope import Scope, Shared
-from shardforge.sql.bind.tables import new_row, open_stored
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS, new_row, open_stored
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import Table, Trigger, fields_of
 from shardforge.sql.catalog.expressions.form import has_bindings
@@ -36,9 +36,10 @@ def bind_condition(
     shared.silent = definition.is_fixed or definition.is_spelled
     scope = Scope(shared)
     column_labels: dict[int, tuple[str, str]] = {}
-    names = {column.id: column.name for column in named.columns}
+    system = {attnum: name for name, (attnum, _) in SYSTEM_COLUMNS.items()}
+    names = {column.id: column.name for column in named.columns} | system
     for alias in ("old", "new"):
-        ids = new_row(shared, table)
+        ids = new_row(shared, table) | {attnum: shared.new_column() for attnum in system}
         scope.namespace.append(open_stored(scope, table, alias, ids))
         column_labels |= {column: (alias, names[attnum]) for attnum, column in ids.items()}
     return coerce_boolean(scope, bind_in(scope, node, "trigger"), "WHEN", None), column_labels
@@ -48,8 +49,7 @@ def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> 
     """The parse tree that evaluates a trigger's WHEN condition.
 
     Virtual columns are replaced by their expressions, because a trigger's rows hold NULL in them. A whole row uses the
-    column order of the table on which the trigger was created, which may differ from a partition's. The rows have no
-    `tableoid`, so the trigger's variable TG_RELID replaces it.
+    column order of the table on which the trigger was created, which may differ from a partition's.
     """
     condition = trigger.condition
     assert condition is not None, "asked of triggers with a WHEN"
@@ -65,8 +65,6 @@ def condition_tree(catalog: CatalogSnapshot, table: Table, trigger: Trigger) -> 
                 column = virtual[name]
                 value = computed(stored_expression(column.generated or ""), side)
                 return assigned(value, column.type_oid, column.typmod, column.collation)
-            case {"ColumnRef": {"fields": [_, {"String": {"sval": "tableoid"}}]} as inner}:
-                return {"ColumnRef": {**inner, "fields": [{"String": {"sval": "tg_relid"}}]}}
             case {"ColumnRef": {"fields": [_, {"A_Star": _}]}} if is_reordered:
                 return assigned(node, origin.type_oid)
             case dict():

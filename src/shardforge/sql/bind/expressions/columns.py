@@ -239,15 +239,13 @@ def _item_system_column(scope: Scope, home: Scope, item: RangeItem, name: str, l
 
 def _row_system_column(scope: Scope, item_scope: Scope, item: RowItem, name: str, location: int | None) -> Expression:
     """A system column of a `RowItem`: derived from its stored columns if possible, otherwise 0."""
-    type_oid = SYSTEM_COLUMNS[name][1]
+    number, type_oid = SYSTEM_COLUMNS[name]
     assert item.table is not None, "a row at hand is a table's"
-    if name == "tableoid" and item.owner is not None:
-        return ColumnRef(item.owner, type_oid)
+    if number in item.supplied:
+        return ColumnRef(item.supplied[number], type_oid)
     if name == "tableoid":
         owner = next((column for column in item.columns if column.attnum == OWNER_COLUMN), None)
         return Const(item.table.id, type_oid) if owner is None else scope.use(owner, item_scope, location)
-    if name == "xmax" and item.xmax is not None:
-        return ColumnRef(item.xmax, type_oid)
     if name not in ("ctid", "xmin"):
         return Const(0, type_oid)
     if not item.table.layouts:  # the table is being created

@@ -29,7 +29,6 @@ from shardforge.sql.ddl.names import (
     find_user_relation,
     lookup_name,
     strings,
-    tree_parts,
 )
 from shardforge.sql.ddl.routines.functions import candidates
 from shardforge.sql.ddl.tables.alter_constraints import switch_foreign_keys
@@ -39,6 +38,7 @@ from shardforge.sql.stored.expressions import NewExpression
 from shardforge.sql.stored.former.writer import former_text
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types import oids
+from shardforge.versions import ClusterVersion, too_early
 
 _EVENTS: Final = {4: "i", 8: "d", 16: "u", 32: "t"}
 _TIMINGS: Final = {0: "a", 2: "b", 64: "i"}
@@ -84,17 +84,24 @@ def _columns(table: Table, names: list[str]) -> tuple[int, ...]:
     return tuple(found)
 
 
-def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, events: str) -> str:
-    """Bind a WHEN clause and return its stored text. Raises: 42P17 if it uses an unavailable OLD or NEW."""
+def condition_text(ddl: Ddl, table: Table, node: Node, *, row: bool, timing: str, events: str) -> str:
+    """Bind a WHEN clause and return its stored text. Raises: 42P17 or 0A000 if it reads what the event lacks."""
     new = NewExpression(node, ExpressionContext(table, oids.BOOL, of_trigger=True))
     bound, shown = bind_condition(environment(ddl, keep_conversions=True), table, new.node, table)
-    used = {shown[part.column][0] for part in nodes(bound) if isinstance(part, ColumnRef)}
+    columns = {shown[part.column] for part in nodes(bound) if isinstance(part, ColumnRef)}
+    used = {alias for alias, _ in columns}
     if used and not row:
         raise QueryError("statement trigger's WHEN condition cannot reference column values", "42P17")
     for event, alias, word in (("i", "old", "INSERT"), ("d", "new", "DELETE")):
         if event in events and alias in used:
             raise QueryError(f"{word} trigger's WHEN condition cannot reference {alias.upper()} values", "42P17")
-    return new.stored(ddl.catalog, bound) if stores_bindings(ddl) else former_text(bound, shown, whole_rows=bool(shown))
+    if timing == "b":
+        _check_new_row(table, {name for alias, name in columns if alias == "new"})
+    if stores_bindings(ddl):
+        return new.stored(ddl.catalog, bound)
+    if any(name in SYSTEM_COLUMNS for _, name in columns):
+        raise too_early("a system column in a trigger's WHEN condition", ClusterVersion.V0_7)
+    return former_text(bound, shown, whole_rows=bool(shown))
 
 
 def _check_kind(relation: Table | View, *, timing: str, row: bool, events: str) -> None:
@@ -160,16 +167,12 @@ def refuse_row_transitions(table: Table, becomes: str, where: str) -> None:
             )
 
 
-def _check_new_row(table: Table, condition: Node) -> None:
-    """Reject a BEFORE trigger's WHEN that reads system or generated columns of NEW. Raises: 0A000, 42P17."""
-    for reference in (part for kind, part in tree_parts(condition) if kind == "ColumnRef"):
-        names = [field.get("String", {}).get("sval", "*") for field in reference["fields"]]
-        if names[:1] == ["new"]:
-            name = names[1] if names[1:] else "*"
-            if name in SYSTEM_COLUMNS:
-                raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW system columns", "0A000")
-            if any(c.generated is not None and not c.dropped and name in ("*", c.name) for c in table.columns):
-                raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW generated columns", "42P17")
+def _check_new_row(table: Table, names: set[str]) -> None:
+    """Reject a BEFORE trigger's WHEN if these columns of NEW are not computed yet. Raises: 0A000, 42P17."""
+    if not names.isdisjoint(SYSTEM_COLUMNS):
+        raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW system columns", "0A000")
+    if any(column.generated is not None and not column.dropped and column.name in names for column in table.columns):
+        raise QueryError("BEFORE trigger's WHEN condition cannot reference NEW generated columns", "42P17")
 
 
 async def create_trigger(ddl: Ddl, node: Node) -> str:
@@ -183,9 +186,7 @@ async def create_trigger(ddl: Ddl, node: Node) -> str:
     _check_kind(relation, timing=timing, row=row, events=events)
     condition = None
     if "whenClause" in node:
-        condition = condition_text(ddl, table, node["whenClause"], row=row, events=events)
-        if timing == "b":
-            _check_new_row(table, node["whenClause"])
+        condition = condition_text(ddl, table, node["whenClause"], row=row, timing=timing, events=events)
     transitions = {bool(t.get("isNew")): t["name"] for t in _transitions(node)}
     referenced = _relation(ddl, node["constrrel"]).id if "constrrel" in node else 0
     trigger = Trigger(

@@ -20,9 +20,11 @@ from shardforge.errors import QueryError
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.definitions import relation_of
 from shardforge.sql.bind.dml.view_columns import visible_columns
+from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.catalog.descriptors import Table, View
 from shardforge.sql.catalog.rules import DELETE, INSERT, UPDATE, Rule
 from shardforge.sql.ddl.context import Node
+from shardforge.sql.ddl.names import tree_parts
 from shardforge.sql.parse import deparse_expression, deparse_statement, parse_expression
 from shardforge.sql.parse.statements import parse_query
 from shardforge.sql.stored.recording import Recording, written_out
@@ -35,6 +37,7 @@ from shardforge.sql.stored.rules import (
     row_type_name,
     select,
     subquery,
+    system_column,
     target,
     typed,
     with_sides,
@@ -53,18 +56,26 @@ def with_texts(
     """Bind and validate a condition and actions, and return the rule with their stored texts and bindings."""
     recording = Recording(dataclasses.replace(environment, text=""))
     recording.definition.columns(relation)  # record the columns, which RETURNING matches by position
-    where = None if condition is None else deparse_expression(_part(recording, relation, rule.event, condition))
-    texts = tuple(deparse_statement(_part(recording, relation, rule.event, action)) for action in actions)
+    test = None if condition is None else _part(recording, relation, rule.event, condition)
+    statements = [_part(recording, relation, rule.event, action) for action in actions]
     uses = recording.uses()
     return replace(
         rule,
-        condition=where,
-        actions=texts,
+        condition=None if test is None else deparse_expression(test),
+        actions=tuple(map(deparse_statement, statements)),
+        system_columns=_system_columns([test, *statements]),
         bindings=recording.definition.bindings(),
         depends_on=tuple(oid for oid in uses.relations if oid != relation.id),
         depends_on_columns=uses.columns,
         depends_on_types=uses.others,
     )
+
+
+def _system_columns(trees: list[Node | None]) -> tuple[str, ...]:
+    """Find the system columns of `old` and `new` in the stored trees of a rule."""
+    references = (part["fields"] for kind, part in tree_parts(trees) if kind == "ColumnRef")
+    names = {tuple(field.get("String", {}).get("sval") for field in fields[:2]) for fields in references}
+    return tuple(name for name in SYSTEM_COLUMNS if any((side, name) in names for side in _SIDES[UPDATE]))
 
 
 def converted_rule(environment: BindEnvironment, relation: Relation, rule: Rule) -> Rule:
@@ -103,10 +114,11 @@ def _as_rows(node: Any, side: str, relation: Relation) -> Any:
 
 def _rows(relation: Relation, event: str, *, bare: bool) -> Node:
     """Build a query with the columns of `old` and `new`. With `bare`, each also appears under its unqualified name."""
+    system = list(map(system_column, SYSTEM_COLUMNS)) if isinstance(relation, Table) else []
     columns = [
         target(typed(_NULL, column), name)
         for side in _SIDES[event]
-        for column in visible_columns(relation)
+        for column in (*visible_columns(relation), *system)
         for name in (f"{side}.{column.name}", column.name)[: 1 + bare]
     ]
     return select(columns, [])
@@ -118,7 +130,7 @@ def _bind_condition(recording: Recording, relation: Relation, event: str, node: 
     recording.bind({"SelectStmt": select([], [subquery(_rows(relation, event, bare=True), ROWS)], [tree])})
     assert recording.environment.meanings is not None, "it was bound as a definition"
     for names in chain.from_iterable(recording.environment.meanings.qualified.values()):
-        if names[0] == ROWS and recording.definition.column(relation, names[-1]):
+        if names[0] == ROWS and (names[-1] in SYSTEM_COLUMNS or recording.definition.column(relation, names[-1])):
             names[0] = _SIDES[event][0]
     return tree
 

@@ -12,7 +12,7 @@ from typing import Protocol
 from shardforge.sql.catalog.descriptors import ROWID_COLUMN
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.dml.rowwriter import RowWrites
-from shardforge.sql.execute.dml.target import Changed, Target
+from shardforge.sql.execute.dml.target import Target
 from shardforge.sql.execute.dml.triggers import INSERT
 from shardforge.txn.bulk.loaded import Source
 
@@ -83,8 +83,6 @@ class EncodedInsert:
         run.put_all(target.table, new.writes, new.unique)
         run.exec.usage.of(target.table.id).inserted += len(keys)
         if self._has_after_work:
-            await target.queue_after(
-                INSERT, [Changed(key, None, row) for key, row in zip(keys, values, strict=True)], run
-            )
+            await target.queue_inserted(keys, values, run)
             if target.triggers is not None:
                 target.triggers.capture(INSERT, run, new=values)

@@ -10,7 +10,7 @@ primary key wait at the same lock, whichever shard key they give the row.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -82,7 +82,16 @@ class _Arriving(NamedTuple):
     entries: list[Entry]
 
 
+class _Firing(NamedTuple):
+    """The AFTER ROW triggers of some changes."""
+
+    triggers: Sequence[Trigger] = ()
+    old_xmins: Iterator[int] = iter(())
+    """The xmin of each old row, in order. It is empty unless a trigger reads it."""
+
+
 _NO_OLD_KEYS: Final = _Leaving()
+_NO_TRIGGERS: Final = _Firing()
 
 
 def _before_first_duplicate(keys: list[bytes]) -> list[bytes]:
@@ -105,7 +114,7 @@ class Target:
         self.keys = ForeignKeys(change, self.writer)
         self.deferrable = DeferrableKeys(change, self.writer)
         self.triggers = (
-            triggers_of(change.table, change.schema, self.writer.position) if change.table.triggers else None
+            triggers_of(self.table, change.schema, self.writer.position, self.writer) if self.table.triggers else None
         )
         self.fires = self.triggers is not None
         """Whether triggers fire when the table or one of its partitions is modified."""
@@ -142,7 +151,7 @@ class Target:
         if self.finder is not None and max(run.seen, len(keys)) <= NOTED_MAX:
             self.finder.note(keys, run.exec.hints)
         if self.has_after_work:
-            await self.queue_after(INSERT, [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)], run)
+            await self.queue_inserted(keys, rows, run)
         return keys
 
     async def claim(self, new: RowWrites, rows: Iterable[Row], run: Run) -> None:
@@ -247,6 +256,7 @@ class Target:
         attnums = self._replaced(changes[0]) if self.fires and len(changes) == 1 else affected.changed
         moves = self._changes_row_key(attnums)
         touched = self._affected_indexes(attnums, moves=moves)
+        firing = self._firing(UPDATE, changes, run, affected)
         if not moves and not touched:
             if self.journal is not None:
                 await self.journal.update(changes, touched, run)
@@ -260,7 +270,7 @@ class Target:
             await self._update_with_keys(changes, touched, run)
         run.exec.usage.of(self.table.id).updated += len(changes)
         if self.has_after_work:
-            await self.queue_after(UPDATE, changes, run, affected)
+            await self._queue_after(UPDATE, changes, run, firing, affected)
 
     def _check_identity(self, action: str) -> None:
         """Raise the error for a published table that lacks the replica identity that this action needs.
@@ -405,16 +415,18 @@ class Target:
 
     async def delete(self, changes: Sequence[Changed], run: Run) -> None:
         """Remove locked rows."""
+        firing = self._firing(DELETE, changes, run)
         await self._remove(changes, run)
         if self.has_after_work:
-            await self.queue_after(DELETE, changes, run)
+            await self._queue_after(DELETE, changes, run, firing)
 
     async def move_out(self, change: Changed, run: Run) -> None:
         """Delete a row that moves to another partition. Only foreign keys to this partition itself see a deletion."""
         await lock_for_removal([change.key], run)
+        firing = self._firing(DELETE, [change], run)
         await self._remove([change], run)
         own = [incoming for incoming in self.keys.incoming if incoming.declared_on == self.table.id]
-        await self._queue(DELETE, [change], run, own, self._after_triggers(DELETE, None), alone=False)
+        await self._queue(DELETE, [change], run, own, firing, alone=False)
 
     async def _remove(self, changes: Sequence[Changed], run: Run) -> None:
         self._check_identity("delete")
@@ -456,31 +468,54 @@ class Target:
         """Whether a modification can queue work for the end of the statement."""
         return self.keys.any or self.deferrable.any or self.triggers is not None
 
-    async def queue_after(
-        self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
+    async def queue_inserted(self, keys: Sequence[bytes], rows: Sequence[Row], run: Run) -> None:
+        """Queue the checks and AFTER triggers for new rows."""
+        changes = [Changed(key, None, row) for key, row in zip(keys, rows, strict=True)]
+        await self._queue_after(INSERT, changes, run, self._firing(INSERT, changes, run))
+
+    async def _queue_after(
+        self, operation: str, changes: Sequence[Changed], run: Run, firing: _Firing, affected: Affected | None = None
     ) -> None:
         """Queue the checks, foreign key actions and AFTER triggers for written rows.
 
         They are queued row by row if triggers can observe the order, and otherwise as one batch.
         """
-        triggers = self._after_triggers(operation, affected)
+        triggers = firing.triggers
         if not (triggers or self.keys.any or self.deferrable.any):
             return
         incoming = [] if operation == INSERT else self.keys.affected(None if affected is None else affected.changed)
         order_matters = self.deferrable.any and self.keys.any and len(changes) <= ORDERED_ROWS_MAX
         if len(changes) == 1 or not (triggers or order_matters or any(one.child.fires for one in incoming)):
-            await self._queue(operation, changes, run, incoming, triggers, alone=bool(triggers))
+            await self._queue(operation, changes, run, incoming, firing, alone=bool(triggers))
             return
         per_row_keys = [one for one in incoming if one.runs_row_by_row(changes, run, between_triggers=bool(triggers))]
         for one in incoming:
             if one not in per_row_keys:
                 one.lose(changes, run)
         for change in each(changes):
-            await self._queue(operation, [change], run, per_row_keys, triggers, alone=bool(triggers) or order_matters)
+            await self._queue(operation, [change], run, per_row_keys, firing, alone=bool(triggers) or order_matters)
 
-    def _after_triggers(self, operation: str, affected: Affected | None) -> list[Trigger]:
+    def _firing(
+        self, operation: str, changes: Sequence[Changed], run: Run, affected: Affected | None = None
+    ) -> _Firing:
+        """Find the AFTER ROW triggers for locked rows. Call it before they change, which loses their xmin."""
+        if self.triggers is None:
+            return _NO_TRIGGERS
         columns = None if affected is None else affected.named
-        return [] if self.triggers is None else self.triggers.firing("a", operation, columns)
+        key = (self.triggers, operation, columns)
+        known: tuple[_Firing, bool] | None = run.memo.get(key)  # a statement may call this for each row
+        if known is None:
+            triggers = self.triggers.firing("a", operation, columns)
+            needs_xmins = operation != INSERT and any(map(run.exec.session.routines.reads_old_xmin, triggers))
+            known = run.memo[key] = _Firing(triggers), needs_xmins
+        firing, needs_xmins = known
+        if not needs_xmins:
+            return firing
+        xmins: Sequence[int] = []
+        for portion in portions(changes):
+            found = run.eval.session.numbers.xmins_to_replace(self.table, [change.key for change in portion])
+            xmins = run.spools.extended(xmins, found)
+        return _Firing(firing.triggers, iter(xmins))
 
     async def _queue(
         self,
@@ -488,13 +523,15 @@ class Target:
         changes: Sequence[Changed],
         run: Run,
         incoming: Sequence[Incoming],
-        triggers: Sequence[Trigger],
+        firing: _Firing,
         *,
         alone: bool,
     ) -> None:
-        """Queue the work for some rows, or for a single row if `triggers` fire. See `WorkQueue.add` for `alone`."""
+        """Queue the work for some rows, or for a single row if triggers fire. See `WorkQueue.add` for `alone`."""
+        triggers, xmin = firing.triggers, next(firing.old_xmins, None)
         if triggers and triggers[0].name < FOREIGN_KEY_NAME:
-            await self._queue_triggers([t for t in triggers if t.name < FOREIGN_KEY_NAME], operation, changes, run)
+            early = [t for t in triggers if t.name < FOREIGN_KEY_NAME]
+            await self._queue_triggers(early, operation, changes, xmin, run)
         for one in incoming:
             one.lose(changes, run)
         if operation != DELETE:
@@ -502,11 +539,12 @@ class Target:
         if self.deferrable.any:
             self.deferrable.changed(changes, run, alone=alone)
         if triggers:
-            await self._queue_triggers([t for t in triggers if t.name >= FOREIGN_KEY_NAME], operation, changes, run)
+            late = [t for t in triggers if t.name >= FOREIGN_KEY_NAME]
+            await self._queue_triggers(late, operation, changes, xmin, run)
 
     async def _queue_triggers(
-        self, triggers: Sequence[Trigger], operation: str, changes: Sequence[Changed], run: Run
+        self, triggers: Sequence[Trigger], operation: str, changes: Sequence[Changed], xmin: int | None, run: Run
     ) -> None:
         if triggers and self.triggers is not None:
             for _, old, new in changes:
-                await self.triggers.after(triggers, operation, old, new, run)
+                await self.triggers.after(triggers, operation, old, new, xmin, run)

@@ -25,6 +25,7 @@ from shardforge.sql.catalog.descriptors import Table, Trigger
 from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.constraints.work_queue import Task
 from shardforge.sql.execute.context import Row, Run
+from shardforge.sql.execute.dml.rowwriter import RowWriter
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.types.values import Record
 
@@ -64,12 +65,20 @@ class Event:
     old: Record | None = None
     new: Record | None = None
     transition: Transition | None = None
+    writer: RowWriter | None = None
+    """The table's writer, which derives system columns from `old_row` and `new_row`. None for a view."""
+    old_row: Row | None = None
+    new_row: Row | None = None
+    old_xmin: int | None = None
+    """For an AFTER trigger that reads it, the xmin of the old row, which was saved before the row changed."""
 
 
-def triggers_of(table: Table, schema: str, position: Mapping[int, int]) -> Triggers | None:
+def triggers_of(
+    table: Table, schema: str, position: Mapping[int, int], writer: RowWriter | None = None
+) -> Triggers | None:
     """Return the table's enabled triggers, or None if it has none."""
     enabled = sorted((t for t in table.triggers if t.enabled in ("O", "A")), key=lambda t: t.name)
-    return Triggers(table, schema, enabled, position) if enabled else None
+    return Triggers(table, schema, enabled, position, writer) if enabled else None
 
 
 def has_before(table: Table, operation: str) -> bool:
@@ -81,8 +90,16 @@ def has_before(table: Table, operation: str) -> bool:
 class Triggers:
     """The enabled triggers of a table. `position` maps each attnum to its offset in a stored row."""
 
-    def __init__(self, table: Table, schema: str, enabled: Sequence[Trigger], position: Mapping[int, int]) -> None:
+    def __init__(
+        self,
+        table: Table,
+        schema: str,
+        enabled: Sequence[Trigger],
+        position: Mapping[int, int],
+        writer: RowWriter | None,
+    ) -> None:
         self._table = table
+        self._writer = writer
         self._schema = schema
         self._enabled = enabled
         columns = [column for column in table.columns if not column.dropped and not column.hidden]
@@ -113,9 +130,9 @@ class Triggers:
     def _record(self, row: Row) -> Record:
         return Record([row[offset] for offset in self._places], self._types, self._names)
 
-    def _event(self, operation: str, old: Row | None = None, new: Row | None = None) -> Event:
+    def _event(self, operation: str, old: Row | None = None, new: Row | None = None, xmin: int | None = None) -> Event:
         before, after = None if old is None else self._record(old), None if new is None else self._record(new)
-        return Event(operation, self._table, self._schema, before, after)
+        return Event(operation, self._table, self._schema, before, after, None, self._writer, old, new, xmin)
 
     # ---- statements ------------------------------------------------------------------------------
 
@@ -159,11 +176,12 @@ class Triggers:
     ) -> None:
         """Fire a queued AFTER trigger.
 
-        For a row-level trigger, `items` is the old and the new row. For a statement-level trigger, it holds the value
-        of `endings` when the trigger was queued, which detects a superseded instance.
+        For a row-level trigger, `items` is the old and the new row, and then the old row's xmin if that was saved. For
+        a statement-level trigger, it holds the value of `endings` when the trigger was queued, which detects a
+        superseded instance.
         """
         if trigger.row:
-            event = self._event(operation, items[0], items[1])
+            event = self._event(operation, items[0], items[1], items[2] if len(items) > 2 else None)
         elif transition is not None and transition.endings == items[0]:
             event = self._event(operation)
         else:
@@ -245,14 +263,15 @@ class Triggers:
         return tuple(values)
 
     async def after(
-        self, triggers: Sequence[Trigger], operation: str, old: Row | None, new: Row | None, run: Run
+        self, triggers: Sequence[Trigger], operation: str, old: Row | None, new: Row | None, xmin: int | None, run: Run
     ) -> None:
-        """For a modified row, queue those of the triggers whose WHEN condition is true now."""
+        """For a modified row, queue those of the triggers whose WHEN condition is true now. See `Event.old_xmin`."""
         routines = run.exec.session.routines
         for trigger in triggers:
-            if trigger.condition is None or await routines.applies(trigger, self._event(operation, old, new)):
+            if trigger.condition is None or await routines.applies(trigger, self._event(operation, old, new, xmin)):
                 transition = self._transition(operation, run) if trigger.old_table or trigger.new_table else None
-                run.queue(self._task(trigger, operation, transition, run), [old, new])
+                items: list[Any] = [old, new] if xmin is None else [old, new, xmin]
+                run.queue(self._task(trigger, operation, transition, run), items)
 
     async def _fire_after(self, trigger: Trigger, event: Event, run: Run) -> None:
         if run.redefined is not None:

@@ -136,7 +136,7 @@ class _Rewriting:
             action = replaced(with_names(parsed(text, definition)), definition, self._relation, of_rows, sides)
             action = with_typed_values(self._environment.catalog, self._environment.search_path, action)
             once = self._rows.single if self._event == INSERT else not self._rows.has_conditions
-            rows = None if once and not conditions and not names_rows(action) else self._rows.rows()
+            rows = None if once and not conditions and not names_rows(action) else self._rows.rows(rule.system_columns)
             ((kind, body),) = joined(action, rows, conditions).items()
             found.append({kind: body if kind == "NotifyStmt" else self._rows.with_ctes(body)})
         return found
@@ -165,7 +165,8 @@ class _Rewriting:
             return without_rules({self.kind: limited}, self._relation)
         names = self._rows.writable()
         values = [target(of_rows("new", column), name) for name, column in names.items()]
-        source = select(values, [subquery(self._rows.rows(), ROWS)], not_handled)
+        system = sorted({name for rule in conditional_instead for name in rule.system_columns})
+        source = select(values, [subquery(self._rows.rows(system), ROWS)], not_handled)
         cols = [{"ResTarget": {"name": name}} for name in names]
         insert = {**self.inner, "cols": cols, "selectStmt": {"SelectStmt": source}}
         return without_rules({self.kind: {**insert, "override": "OVERRIDING_SYSTEM_VALUE"}}, self._relation)

@@ -140,6 +140,15 @@ class SessionNumbers:
         times = wait_here(self._commit_times(table, [key for key, _ in pairs if key not in own], are_locked=are_locked))
         return [times.get(key, _UNCOMMITTED) for key, _ in each(pairs)]
 
+    def xmins_to_replace(self, table: Table, keys: Sequence[bytes]) -> list[int]:
+        """Return the xmin of the latest version of locked rows, which the statement has yet to update or delete."""
+        takes_long()
+        transaction = self._transaction()
+        unbuffered = [key for key in keys if key not in transaction.writes.values]
+        streamed = wait_here(transaction.intents_on(unbuffered))
+        numbers = wait_here(self._committed(table, [key for key in unbuffered if key not in streamed], are_locked=True))
+        return [(numbers[key] if key in numbers else self.own()) % EPOCH for key in keys]
+
     def xmin_at_hand(self, table: Table, key: bytes, value: bytes) -> int:
         """Return the xmin of a row that the statement writes or replaces."""
         takes_long()
