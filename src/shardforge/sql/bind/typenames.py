@@ -53,8 +53,6 @@ def written_type(shared: Shared, node: Node) -> WrittenType:
     location = node.get("location", 0)
     if node.get("setof"):
         raise shared.unsupported("SETOF in a cast or a column definition list", location)
-    if node.get("pct_type"):
-        raise shared.unsupported("%TYPE", location)
     oid, name = lookup_type(shared, strings(node["names"]), location)
     record_type(shared, strings(node["names"]), oid)
     if oid in DOMAIN_OIDS:

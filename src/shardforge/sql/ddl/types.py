@@ -85,7 +85,7 @@ def type_name(ddl: Ddl, node: Node) -> WrittenType:
     if node.get("setof"):
         raise QueryError("SETOF is not allowed here", "42601", position=position_of(node))
     if node.get("pct_type"):
-        raise unsupported("%TYPE", position=position_of(node))
+        raise unsupported("%TYPE outside a routine", position=position_of(node))
     if "typeOid" in node:
         return WrittenType(int(node["typeOid"]), int(node.get("typemod", -1)))
     schema, name = lookup_name(ddl, strings(node["names"]))

@@ -16,7 +16,6 @@ from operator import itemgetter
 from typing import Any, Final, Protocol
 
 from shardforge import limits
-from shardforge.errors import unsupported
 from shardforge.scheduler.yielding import ROWS, parts, yield_point
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId
@@ -32,7 +31,7 @@ from shardforge.sql.functions.aggregates.ordered_set import OrderedSet, hypothet
 from shardforge.sql.functions.aggregates.plain import AggregateImplementation, aggregate, extreme_in
 from shardforge.sql.plan.lazy import is_delicate
 from shardforge.sql.types.collation.values import Order
-from shardforge.sql.types.registry import format_type, sort_key
+from shardforge.sql.types.registry import sort_key
 
 _KEY = itemgetter(0)
 NARROW_BYTES: Final = 56
@@ -85,9 +84,7 @@ def accumulator(call: tree.AggregateCall, layout: Layout) -> Accumulator:
     found = aggregate(call.name, types, call.type)
     if call.order:
         found = extreme_in(call.order, call.type, greatest=call.name == "max")
-    if found is None:
-        names = ", ".join(format_type(oid) for oid in types)
-        raise unsupported(f"aggregate {call.name}({names})")
+    assert found is not None, "every built-in aggregate is implemented"
     if call.filter is None:
         batched = _by_row(call, found, layout)
     else:

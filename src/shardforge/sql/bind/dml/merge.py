@@ -277,7 +277,7 @@ def _for_each(scope: Scope, source: Relation, rows: Relation) -> Relation:
     if isinstance(source, Project):  # the Project assembles columns that are assigned in parts
         return replace(source, input=_for_each(scope, source.input, rows))
     if not isinstance(source, Values):
-        raise scope.shared.error("set-returning functions are not allowed in the VALUES of MERGE", "0A000")
+        raise scope.shared.error("set-valued function called in context that cannot accept a set", "0A000")
     return Project(rows, tuple(zip(source.columns, source.rows[0], strict=True)))
 
 

@@ -385,4 +385,5 @@ def _pack_variadic(scope: Scope, values: list[Expression], spread: int, location
 
 @binds("NamedArgExpr")
 def _bind_named_argument(scope: Scope, node: Node) -> Expression:
-    raise scope.shared.unsupported("a named argument in this context", node.get("location", 0))
+    """Only a call with WITHIN GROUP binds its arguments one by one, and its sort keys follow them."""
+    raise scope.shared.error("positional argument cannot follow named argument", "42601", node.get("location", 0))
