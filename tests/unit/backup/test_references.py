@@ -57,7 +57,7 @@ WITHOUT_OIDS = {
     "RangeType": "name multirange operator_class version comment implied_comments",
     "Role": "name verifier connection_limit settings comment valid_until",
     "Routine": "name language kind volatility parallel settings library version comment",
-    "Rule": "name event enabled comment",
+    "Rule": "name event enabled comment system_columns",
     "Schema": "name comment temporary_session temporary_start default_shard_key",
     "SearchConfiguration": "name version comment",
     "SearchDictionary": "name template options files version comment",
