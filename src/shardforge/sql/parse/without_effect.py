@@ -31,7 +31,6 @@ WITHOUT_EFFECT: Final = {
     "COLLATE": Clause(),
     "NO INHERIT": Clause(),
     "ALTER COLUMN": Clause(),
-    "LIKE": Clause(),
     "XMLPARSE": Clause(),
     "CASCADE": Clause("AlterDomainStmt.behavior DropSubscriptionStmt.behavior GrantRoleStmt.behavior"),
     "GRANTED BY": Clause(),
