@@ -189,6 +189,7 @@ class Conditions:
             f"{name} IS NULL": 8,
             f"({name} = {one} OR {name} IS NULL)": 3,
             f"({optional} IS NULL OR {name} = {optional})": 7,
+            f"((SELECT {optional} IS NULL) OR {name} = {optional})": 4,
             f"{name} IS NOT DISTINCT FROM {optional}": 2,
             f"{name} = coalesce({optional}, {dice.choice([name, name, one])})": 4,
             f"CASE WHEN {optional} IS NULL THEN true ELSE {name} = {optional} END": 2,

@@ -14,6 +14,7 @@ from shardforge.shard.calls.lone_changes import RunQuery
 from shardforge.sql.catalog.store import CatalogStore
 from shardforge.sql.session.fastpath.routing import queries
 from shardforge.sql.session.plan_cache import confinement
+from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.transaction.admission import is_still_admitted
 from shardforge.txn.spans import SpanScan
 from tests.sim.commit_scenes import SNAPSHOT, Scene, Stage, add, moment, noticing, play
@@ -55,6 +56,15 @@ async def a_join_leads_to_a_second_shop(s: Stage) -> None:
     await open_shops(s, joined)
     await s.client.run("BEGIN", RAISE.format(2))
     assert await s.client.value(joined) == 5
+
+
+async def an_optional_filter_is_switched_off(s: Stage) -> None:
+    optional = f"{SUM} AND ({{0}} = 0 OR id = {{0}})"
+    await open_shops(s, optional.format(1))
+    await teach(s.client, optional.format(0))
+    calls = calls_of(s)
+    assert [await s.client.value(optional.format(item)) for item in (1, 0, 2)] == [2, 4, 2]
+    assert [call for call in calls if call is not Renew] == [RunQuery] * 3
 
 
 async def a_block_keeps_its_snapshot(s: Stage) -> None:
@@ -105,6 +115,7 @@ MUTANTS: list[tuple[Scene, Callable[..., Any], str, str]] = [
     (a_block_has_written_one_shop, queries._sees_committed, "key.startswith(prefix)", "False"),
     (a_query_names_a_second_shop, confinement._Tenant.prefix, " or found.count(found[0]) < len(found)", ""),
     (a_join_leads_to_a_second_shop, confinement._compared_with, " and value.column in joined", ""),
+    (an_optional_filter_is_switched_off, Route._make_signature, ", *plan.known.true", ""),
     (a_block_keeps_its_snapshot, queries._sees_committed, "not transaction.sees_newest or ", ""),
     (a_block_has_renamed_a_label, queries.route_query, "session.overlay is not None", "False"),
     (a_committed_row_is_still_an_intent, SpanScan._reader, "not reader.knows_span(", "False and ("),

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.descriptors import DATED_CTID_COLUMN, FIRST_USER_OID
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression
 from shardforge.sql.execute.expressions.core import offset_of
-from shardforge.sql.plan.comparisons import is_discreet
+from shardforge.sql.plan.comparisons import arms_of, is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.nodes import TableScan
@@ -89,6 +89,42 @@ def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
     """Whether the predicate is constant for all rows, because it uses only subqueries that do not depend on them."""
     is_pure = not walk.is_volatile(part) and not has_effects(part)
     return is_pure and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
+
+
+def required_parameters(condition: Expression | None) -> list[list[list[int]]]:
+    """Return the conjuncts that NULL parameters make false for every row.
+
+    Each is a list with an item for each arm of its OR: the parameters of which none may be NULL for that arm to hold.
+    """
+    found: list[list[list[int]]] = []
+    for part in walk.conjuncts(condition):
+        arms: list[list[int]] = []
+        for arm in arms_of(part):
+            required = [index for one in walk.conjuncts(arm) for index in _strict_parameters(one)]
+            if not required:
+                break
+            arms.append(required)
+        else:
+            found.append(arms)
+    return found
+
+
+def _strict_parameters(expression: Any) -> list[int]:
+    """Return the parameters that make an expression NULL if they are."""
+    if isinstance(expression, tree.Param):
+        return [expression.index]
+    if isinstance(expression, (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.CollationKey)):
+        return _strict_parameters(expression.arg)
+    if isinstance(expression, tree.ScalarArrayOp):
+        return _strict_parameters(expression.array)
+    if isinstance(expression, (tree.Call, tree.CollatedCall)) and expression.strict:
+        return [index for arg in expression.args for index in _strict_parameters(arg)]
+    return []
+
+
+def lacks_parameters(required: list[list[list[int]]], params: Sequence[Any]) -> bool:
+    """Whether some conjunct from `required_parameters` is false for every row with these values."""
+    return any(all(any(params[index] is None for index in arm) for arm in arms) for arms in required)
 
 
 def constant_test(condition: Expression | None, layout: Layout, *, with_subqueries: bool = False) -> Function | None:

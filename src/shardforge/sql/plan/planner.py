@@ -55,8 +55,8 @@ class Plan:
     """The check for errors that the parameter values cause before anything is read."""
     open_guards: OpenGuards | None = None
     """The conditions on the parameters under which a variant should run instead, if there are any (see `guards`)."""
-    outcomes: tuple[int, ...] = ()
-    """If it is a variant, the outcomes of guards that select it."""
+    known: Known = NOTHING_KNOWN
+    """If it is a variant, the values of guards that it was planned for."""
 
     def explain(self, audience: Audience, annotation: Callable[[nodes.Node], str] | None = None) -> list[str]:
         """Return the lines of EXPLAIN. `annotation` adds the measurements of EXPLAIN ANALYZE."""
@@ -100,8 +100,6 @@ def plan(
         readings += readings_in(builder.relations)
     open_guards = OpenGuards(tuple(guards.open), known, statement, changed, Lineage()) if guards.open else None
     if isinstance(bound, tree.Query):
-        return Plan(
-            "select", bound.outputs, root, builder.estimates, bound, failure, given, open_guards, known.outcomes
-        )
+        return Plan("select", bound.outputs, root, builder.estimates, bound, failure, given, open_guards, known)
     kind = type(bound).__name__.lower()
-    return Plan(kind, bound.returning, root, builder.estimates, None, failure, given, open_guards, known.outcomes)
+    return Plan(kind, bound.returning, root, builder.estimates, None, failure, given, open_guards, known)

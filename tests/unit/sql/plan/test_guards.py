@@ -125,6 +125,14 @@ async def test_a_guard_that_needs_a_subquery_has_a_rival_join(session: Session, 
         assert keys < FEW, query
 
 
+@pytest.mark.parametrize("condition", ["sender LIKE $1", "upper(state) = lower($1)", "state = $1 OR sender ~ $1"])
+async def test_a_null_parameter_that_no_row_can_match_reads_nothing(session: Session, condition: str) -> None:
+    await run_script(session, f"PREPARE q(text, int) AS SELECT id FROM mail WHERE {condition}")
+    assert await answer_and_keys(session, "EXECUTE q(NULL, 7)") == ([], 0)
+    await run_script(session, f"PREPARE other(text, int) AS SELECT id FROM mail WHERE {condition} OR ticket - 1 = $2")
+    assert await run(session, "EXECUTE other(NULL, 7)") == [(7,), (7 + TICKETS,)]
+
+
 async def test_only_the_outcomes_that_occur_are_planned_and_few_are_kept(session: Session) -> None:
     filters = " AND ".join(f"(${n}::int IS NULL OR m.id > ${n})" for n in range(1, 21))
     query = f"SELECT count(*) FROM {JOINED} WHERE t.id = 2 AND {filters}"

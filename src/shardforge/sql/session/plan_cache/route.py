@@ -145,7 +145,8 @@ class Route:
         if isinstance(root, (nodes.Update, nodes.Delete)) and isinstance(change, ChangeByKey):
             access = change.access.access  # the sender computes the key, and the leader checks the other conditions
             meaning = (root.statement, access.equal, access.shard)
-        found = None if meaning is None else fingerprint_of((self._scope, meaning))
+        # A variant is valid only where its guards are true, so it must not stand in for another plan of the statement.
+        found = None if meaning is None else fingerprint_of((self._scope, meaning, *plan.known.true))
         try:
             self._result_codec()
             return None if found is None else Signature(found)

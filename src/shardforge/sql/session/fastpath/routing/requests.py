@@ -31,7 +31,7 @@ def request_for(
     text: PlanText | None = None
     if not backoff.is_known:
         lifts = prepared.constants is not None or prepared.gathered is not None
-        outcomes = () if prepared.executable is None else prepared.executable.plan.outcomes
+        outcomes = () if prepared.executable is None else prepared.executable.plan.known.outcomes
         bindings = settings.binding_values()
         text = PlanText(session.database, bindings, prepared.text, prepared.declared_types, lifts, outcomes)
     formats = (settings.extra_float_digits, settings.bytea_output, settings.client_encoding)
