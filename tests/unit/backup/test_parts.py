@@ -162,7 +162,8 @@ async def test_what_needs_a_missing_relation_or_extension_is_left_out() -> None:
         CREATE EXTENSION pg_trgm; CREATE TABLE gone (id int);
         CREATE TABLE t (a text, b oid DEFAULT 'gone'::regclass CONSTRAINT known CHECK (b <> 'gone'::regclass));
         CREATE INDEX alike ON t USING gin (a gin_trgm_ops); INSERT INTO t VALUES ('text', 1);
-        CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM gone; CREATE TABLE holder (g gone)"""
+        CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM gone; CREATE TABLE holder (g gone);
+        COMMENT ON RULE "_RETURN" ON counted IS 'of the rule'; COMMENT ON TYPE counted[] IS 'of the array'"""
     async with backed_up(made, "DROP TABLE t, holder, gone CASCADE; DROP EXTENSION pg_trgm") as site:
         needs = 'it needs table "gone" as it was then'
         assert await site.restore("t") == [
@@ -172,6 +173,8 @@ async def test_what_needs_a_missing_relation_or_extension_is_left_out() -> None:
         ]
         assert await site.restore("counted") == [f'materialized view "counted" is restored as a plain table: {needs}']
         assert await site.value("SELECT a || count FROM t, counted") == "text0"
+        comments = "SELECT string_agg(description, ', ') FROM pg_description WHERE objoid >= 16384"
+        assert await site.value(comments) == "of the array"
         with pytest.raises(DatabaseError, match='needs the row type of "gone"'):
             await site.restore("holder")
 

@@ -51,10 +51,10 @@ def comments(ctx: VirtualContext, found: Descriptor | Known) -> Iterator[Record]
         if one.comment is not None:
             address = address_of(one)
             yield from _comment_row(address.oid, address.catalog, one.comment)
-    if isinstance(holder, Table | View | UserType):
-        for key, text in holder.implied_comments.items():
-            address = implied(holder)[key]
-            yield from _comment_row(address.oid, address.catalog, text)
+    if isinstance(holder, Table | View | UserType) and holder.implied_comments:
+        # A materialized view that was restored as a plain table keeps the entry for its former rule.
+        for key, address in implied(holder).items():
+            yield from _comment_row(address.oid, address.catalog, holder.implied_comments.get(key))
     if isinstance(holder, Table | View):
         for trigger in holder.triggers:
             yield from _comment_row(trigger.oid, CONSTRAINT, trigger.constraint_comment)
