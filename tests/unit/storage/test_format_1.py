@@ -44,6 +44,15 @@ async def test_its_tables_are_dropped_with_exactly_their_dependents(tmp_path: Pa
         assert left == [("events",), ("orders",)]
 
 
+async def test_a_comment_on_an_array_type_does_not_reach_the_row_type(tmp_path: Path) -> None:
+    """The row type of this table has an odd oid, which later releases give only to array types."""
+    async with running_node(unpacked(FORMAT_1, tmp_path)) as node:
+        session = session_of(node)
+        await run(session, "COMMENT ON TYPE shop.customers[] IS 'noted'")
+        commented = "SELECT typname FROM pg_type WHERE obj_description(oid, 'pg_type') = 'noted'"
+        assert await run(session, commented) == [("_customers",)]
+
+
 @pytest.mark.parametrize("copied", [False, True])
 def test_it_opens_again_after_its_small_files_were_checked(tmp_path: Path, copied: bool) -> None:
     """They have no checksums. `copied`: an earlier check has made copies that have none either."""

@@ -1,6 +1,6 @@
 CREATE ROLE outsider
 ---
-CREATE DOMAIN d AS int
+CREATE DOMAIN d AS int CONSTRAINT positive CHECK (VALUE > 0)
 ---
 CREATE TYPE c AS (a int)
 ---
@@ -58,7 +58,17 @@ SELECT obj_description(oid, 'pg_cast') FROM pg_cast WHERE 'e'::regtype IN (casts
 ---
 SELECT description FROM pg_description WHERE objoid = 't[]'::regtype
 ---
+COMMENT ON TYPE c IS 'c'
+---
+SELECT obj_description('c'::regtype), obj_description('c[]'::regtype), obj_description(typrelid, 'pg_class') FROM pg_type WHERE oid = 'c'::regtype
+---
 COMMENT ON DOMAIN d[] IS 'none'
+---
+COMMENT ON CONSTRAINT positive ON DOMAIN _d IS 'none'
+---
+COMMENT ON CONSTRAINT positive ON DOMAIN e IS 'none'
+---
+COMMENT ON TYPE absent[] IS 'none'
 ---
 COMMENT ON RULE "_RETURN" ON t IS 'none'
 ---

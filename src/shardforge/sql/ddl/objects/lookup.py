@@ -55,7 +55,7 @@ from shardforge.sql.ddl.privileges import ownership
 from shardforge.sql.ddl.routines.functions import altered_routine
 from shardforge.sql.ddl.routines.operators import find_operator
 from shardforge.sql.ddl.usertypes.casts import check_cast_owner, find_cast
-from shardforge.sql.ddl.usertypes.common import require_type, shown_type, type_oid
+from shardforge.sql.ddl.usertypes.common import shown_type, type_oid
 from shardforge.sql.objects.addresses import Address, Located, address_of, column_address, locate
 from shardforge.sql.objects.edits import next_version, with_fields
 from shardforge.sql.objects.identities import describe
@@ -130,18 +130,24 @@ def find_altered(ddl: Ddl, node: Node, kind: str) -> StoredRelation | IndexRelat
 
 def _type(ddl: Ddl, target: Node, *, is_domain: bool) -> Address:
     names = name_parts(target)
-    require_type(ddl, names)
-    oid = type_oid(ddl, names)
-    is_array = bool(target.get("TypeName", {}).get("arrayBounds"))
-    if is_array:
-        oid = oid | 1 if oid >= FIRST_USER_OID else type_by_oid(oid).array or oid
+    written, oid = ".".join(names), type_oid(ddl, names)
+    if target.get("TypeName", {}).get("arrayBounds"):
+        written, oid = f"{written}[]", oid and _array_type(ddl, oid)
+    if not oid:
+        raise QueryError(f'type "{written}" does not exist', "42704")
     if is_domain and ((domain := ddl.catalog.domain_by_id(oid)) is None or domain.id != oid):
-        raise QueryError(f'"{".".join(names)}{"[]" * is_array}" is not a domain', "42809")
+        raise QueryError(f'"{written}" is not a domain', "42809")
     return Address(kinds.TYPE, oid)
 
 
+def _array_type(ddl: Ddl, oid: int) -> int:
+    if (row := ddl.catalog.row_type(oid)) is not None:  # a row type of release 0.1.0 may have an odd oid
+        return row.array_type_oid
+    return oid | 1 if oid >= FIRST_USER_OID else type_by_oid(oid).array or oid
+
+
 def _domain_constraint(ddl: Ddl, target: Node, name: str) -> Address:
-    oid = _type(ddl, target, is_domain=False).oid
+    oid = _type(ddl, target, is_domain=True).oid
     domain = ddl.catalog.domain_by_id(oid)
     for check in () if domain is None else domain.checks:
         if check.name == name:

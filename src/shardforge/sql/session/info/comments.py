@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shardforge.encoding.storedtypes import COMPOSITE_OIDS
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
 from shardforge.sql.catalog.kinds import AUTHID, BY_CATALOG, DATABASE
 from shardforge.sql.catalog.large_objects import tables_of
@@ -21,7 +22,8 @@ def comment_on(snapshot: CatalogSnapshot, oid: int, catalog: str | None) -> str 
     for class_oid in classes:
         if (found := locate(snapshot, from_shown(snapshot, Address(class_oid, oid)))) is not None:
             text = comment_of(found)
-            if text is not None or oid >= FIRST_USER_OID:
+            # A composite type shares its oid with its row in pg_class, which has no comment.
+            if text is not None or (oid >= FIRST_USER_OID and oid not in COMPOSITE_OIDS):
                 return text
     if catalog == "pg_largeobject":
         tables = tables_of(snapshot)
