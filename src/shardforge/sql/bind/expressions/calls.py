@@ -171,8 +171,8 @@ def _as_cast(scope: Scope, name: Sequence[str], arguments: Arguments, location: 
         return None
     if len(name) == 1 and _is_temporary(scope, target):
         return None
-    if is_row_type(target) and not scope.shared.is_stored:  # releases up to 0.6.0 stored such calls as casts
-        return None
+    if target not in DOMAIN_OIDS and is_row_type(target) and not scope.shared.is_stored:
+        return None  # releases up to 0.6.0 stored such calls as casts
     made = _cast_by_call(scope, target, written, arguments, location)
     if made is not None:
         record_type(scope.shared, name, target)
