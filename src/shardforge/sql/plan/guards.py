@@ -134,25 +134,26 @@ def may_change_settings(part: object) -> bool:
 
 def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
     """Simplify each OR in the conditions of a relation by what is known about its row-independent parts."""
-    if not any(type(node) is tree.BoolOp and node.op == "or" for node in walk.nodes(relation)):
-        return relation
+    changed: dict[int, list[Expression]] = {}
+    for node in walk.nodes(relation):
+        if type(node) is tree.Filter or type(node) is tree.Join:
+            parts = walk.conjuncts(node.condition)
+            # A whole condition without columns is evaluated once in any case, so a variant would gain nothing.
+            reduced = [
+                _reduced(one, guards) if _is_junction(one) and not guards.is_early(one) else one for one in parts
+            ]
+            if not all(map(is_, reduced, parts)):
+                changed[id(node)] = [one for part in reduced if part is not TRUE for one in walk.conjuncts(part)]
 
     def change(node: Any) -> Any:
-        if type(node) not in (tree.Filter, tree.Join) or node.condition is None:
+        if id(node) not in changed:
             return None
-        parts = walk.conjuncts(node.condition)
-        # A whole condition without columns is evaluated once in any case, so a variant would gain nothing.
-        reduced = [
-            _reduced(part, guards) if _is_junction(part) and not guards.is_early(part) else part for part in parts
-        ]
-        if all(map(is_, reduced, parts)):
-            return None
-        rest = walk.conjunction([one for part in reduced if part is not TRUE for one in walk.conjuncts(part)])
+        rest = walk.conjunction(changed[id(node)])
         if rest is None and type(node) is tree.Filter:
             return walk.transformed(node.input, change)
         return walk.transformed(replace(node, condition=rest or TRUE), change)
 
-    return walk.transformed(relation, change)
+    return walk.transformed(relation, change) if changed else relation
 
 
 def _is_junction(condition: Expression) -> bool:

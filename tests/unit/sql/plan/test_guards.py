@@ -75,6 +75,7 @@ def variants_made(session: Session) -> int:
     return session.instance.telemetry.plans_made_for.get("guards", 0)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("statement", STATEMENTS)
 async def test_a_join_begins_with_the_table_that_has_few_rows_for_each_outcome(
     session: Session, statement: str

@@ -6,8 +6,8 @@
     CASE WHEN $1 THEN a = 1 ELSE b = 2 END          ->   ($1 IS NOT TRUE OR a = 1) AND ($1 OR b = 2)
 
 PostgreSQL plans for specific parameter values, but here one plan serves all values. So a CASE or COALESCE that
-parameters decide (a *choice*) becomes *optional filters*: ORs whose first arms test only parameters. A scan then picks
-its access path at run time (`nodes.Branch`). An OR is evaluated from left to right, so a branch that is not taken still
+parameters decide (a *choice*) becomes *optional filters*: ORs whose first arms test only parameters. Each outcome of
+those gets its own plan (`guards`). An OR is evaluated from left to right, so a branch that is not taken still
 raises no error.
 
 Each result is true for the same rows as the original, but may be NULL where the original was false. The rule therefore
