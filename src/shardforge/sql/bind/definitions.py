@@ -52,6 +52,8 @@ class Definition:
     """Whether the text contains its implicit casts explicitly."""
     has_user_casts = False
     """Whether the stored bindings include a user-defined cast, which may have been dropped since."""
+    considers_casts = True
+    """Whether user-defined implicit casts can take part in choosing a function, an operator or a common type."""
 
     def __init__(self) -> None:
         self._names: dict[tuple[object, ...], Binding] = {}
@@ -202,12 +204,18 @@ class _SpelledExpression(Definition):
     is_expression = is_spelled = has_all_casts = True
 
 
+class _InternalText(Definition):
+    considers_casts = False
+
+
 def _key(binding: Binding) -> tuple[object, ...]:
     return binding.sort, binding.written, binding.types, binding.details
 
 
 BY_PATH: Final = Definition()
 """The definition of unmarked nodes. It resolves names by the search path."""
+INTERNAL: Final = _InternalText()
+"""The definition of a text that the server wrote. A user's implicit cast must not change it, or make it ambiguous."""
 _SPELLED: Final = _SpelledExpression()
 
 

@@ -337,7 +337,8 @@ def _key(statistics: ColumnStatistics, value: Expression) -> bytes | None:
 def listed_values(array: Any) -> Sequence[Expression] | None:
     """Return the elements of a literal list. Returns None for any other array, and for a long constant array."""
     if isinstance(array, tree.ArrayCast) and same_key(array.arg.type, array.type):  # IN on a varchar column
-        return listed_values(array.arg) if not walk.has(array.element, tree.Call, tree.LengthCoercion) else None
+        changes_values = walk.has(array.element, tree.Call, tree.IoCast, tree.LengthCoercion)
+        return None if changes_values else listed_values(array.arg)
     if isinstance(array, tree.ArrayExpr) and not array.nested:
         return array.elements
     if isinstance(array, tree.Const) and isinstance(array.value, Array) and len(array.value.elements) <= 100:

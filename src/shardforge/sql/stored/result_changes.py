@@ -106,6 +106,10 @@ RESULT_CHANGES: Final = (
     ResultChange(
         r"substring|\w*regex\w*", (_CLASSIFYING, _BACKREFERENCE), revision=7, when=_may_have_backreference, is_rare=True
     ),
+    # BETWEEN compares row constructors field by field. A table's own expressions always did, so only bodies changed.
+    ResultChange(
+        r"", (r"\)\s*(not\s+)?between\b", r"\b(between|a?symmetric|and)\s*(row\s*)?\("), revision=7, is_rare=True
+    ),
     # Negative intervals have negative quarters.
     ResultChange(
         r"extract|date_part",

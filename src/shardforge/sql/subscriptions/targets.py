@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, NamedTuple
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import INTERNAL, marked
 from shardforge.sql.bind.expressions.coercion import element_of
 from shardforge.sql.bind.partitions import with_partitions
 from shardforge.sql.catalog.descriptors import Table
@@ -278,6 +279,7 @@ class Target:
             [statement] = parse(text)
             for item in statement.node.get("UpdateStmt", {}).get("targetList", []):
                 item["ResTarget"]["overriding"] = True
+            marked(statement.node, INTERNAL)
             if len(self._prepared) >= STATEMENTS_MAX:
                 self._prepared.clear()
             prepared = self._prepared[text] = session.prepare_parsed(statement)

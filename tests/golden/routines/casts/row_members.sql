@@ -65,3 +65,7 @@ create table checked (a int, b text, check ((a, b) not in ((1, 'x'), null)))
 insert into checked values (1, 'x')
 ---
 insert into checked values (1, 'y') returning a
+---
+create view bounded as select (a, b) between (select 1, 'a') and (2, 'z') as x, (a, b) not between symmetric (0, 'a') and (select 1, 'z') as y from pair
+---
+select pg_get_viewdef('bounded')

@@ -69,6 +69,20 @@ async def test_a_view_keeps_a_common_type_that_an_unapplied_cast_decided(session
     assert await run(session, "TABLE v") == [("c", "x")]
 
 
+async def test_a_view_ignores_a_later_cast_from_a_child_table_to_its_parent(session):
+    await run_each(
+        session,
+        "CREATE TABLE parent (a int)",
+        "CREATE TABLE child () INHERITS (parent)",
+        "INSERT INTO child VALUES (1)",
+        "CREATE FUNCTION a_of(parent) RETURNS int RETURN $1.a",
+        "CREATE VIEW v AS SELECT a_of(child), (child::parent).a FROM child",
+        "CREATE FUNCTION other(child) RETURNS parent LANGUAGE sql AS 'SELECT 7'",
+        "CREATE CAST (child AS parent) WITH FUNCTION other AS IMPLICIT",
+    )
+    assert await run(session, "SELECT v.*, a_of(child) FROM v, child") == [(1, 1, 7)]
+
+
 async def test_an_assignment_to_a_variable_needs_the_right_to_run_the_cast(session):
     await run_each(
         session,
@@ -111,6 +125,42 @@ async def test_a_foreign_key_over_a_cast_validates_existing_rows(session):
     assert await answer(session, add) == "23503"
     await run_each(session, "DELETE FROM part WHERE n = 2", add, "DELETE FROM thing WHERE n = 1")
     assert await run(session, "TABLE part") == [(10,)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "old", "new", "spelled"), [("int", "1", "2", "01"), ("uuid", TEN, ONE, TEN.upper())], ids=("int", "uuid")
+)
+async def test_a_cascade_refuses_a_key_that_the_referencing_type_cannot_spell(session, kind, old, new, spelled):
+    await run_each(
+        session,
+        f"CREATE CAST ({kind} AS text) WITH INOUT AS IMPLICIT",
+        f"UPDATE thing SET label = '{old}' WHERE n = 1",
+        f"CREATE TABLE part (label {kind} REFERENCES thing (label) ON UPDATE CASCADE)",
+        f"INSERT INTO part VALUES ('{old}')",
+    )
+    assert await answer(session, f"UPDATE thing SET label = '{spelled}' WHERE n = 1") == "23503"
+    await run(session, f"UPDATE thing SET label = '{new}' WHERE n = 1")
+    assert await run(session, "SELECT label::text FROM part") == [(new,)]
+
+
+async def test_a_foreign_key_from_numeric_to_text_is_refused_because_equal_numbers_have_different_texts(session):
+    await run(session, "CREATE CAST (numeric AS text) WITH INOUT AS IMPLICIT")
+    assert await answer(session, "CREATE TABLE part (n numeric REFERENCES thing (label))") == "0A000"
+
+
+async def test_a_partial_index_is_not_chosen_by_the_values_before_a_cast(session):
+    await run_each(
+        session,
+        "CREATE TYPE mood AS ENUM ('ok', 'sad')",
+        "CREATE TYPE grade AS ENUM ('sad', 'ok')",
+        "CREATE CAST (mood AS grade) WITH INOUT AS IMPLICIT",
+        "CREATE TABLE marks (id int PRIMARY KEY, g grade)",
+        "INSERT INTO marks SELECT n, CASE n WHEN 1 THEN 'sad' ELSE 'ok' END::grade FROM generate_series(1, 500) n",
+        "CREATE INDEX ON marks (g) WHERE g = 'sad'",
+        "ANALYZE",
+    )
+    for array in ("'{ok}'::mood[]", "ARRAY['ok'::mood]::mood[]"):
+        assert await run(session, f"SELECT count(*) FROM marks WHERE g = ANY ({array}::grade[])") == [(499,)]
 
 
 async def test_a_foreign_key_over_a_cast_function_is_refused(session):

@@ -30,6 +30,20 @@ async def test_a_conflict_stops_at_its_transaction_and_names_table_key_and_remed
         assert await rows(both.copy, "t") == ["(1,a)", "(2,mine)", "(4,c)", "(5,d)", "(6,e)"]
 
 
+async def test_an_implicit_cast_does_not_make_the_search_for_a_row_ambiguous():
+    async with mirror() as both:
+        await both.at_both(
+            "CREATE TYPE mood AS ENUM ('ok', 'sad'); CREATE CAST (mood AS text) WITH INOUT AS IMPLICIT;"
+            " CREATE TABLE t (m mood PRIMARY KEY, n int)"
+        )
+        await both.source.execute("INSERT INTO t VALUES ('ok', 1), ('sad', 2)")
+        await both.subscribe()
+        for change in ("UPDATE t SET n = n + 1", "DELETE FROM t WHERE n = 2", "UPDATE t SET m = 'ok'"):
+            await both.source.execute(change)
+        await both.caught_up()
+        assert await rows(both.copy, "t") == ["(ok,3)"]
+
+
 async def test_a_missing_column_is_waited_for_and_a_new_table_is_copied_at_refresh():
     async with mirror() as both:
         await both.at_both("CREATE TABLE t (id int PRIMARY KEY)")

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from shardforge.errors import QueryError
+from shardforge.sql.bind.definitions import INTERNAL, MARK
 from shardforge.sql.bind.dispatch import binds
 from shardforge.sql.bind.expressions.operators import make_operator
 from shardforge.sql.bind.scope import Node, Scope
@@ -122,9 +123,6 @@ def _bind_current_of(scope: Scope, node: Node) -> Expression:
         column_value = scope.use(column, scope, None)
         args = (cursor, Const(table.id, oids.OID), Const(position, oids.INT4), Const(table.name, oids.TEXT))
         key = Call(_KEY_OF, args, column_value.type, column_value.typmod, volatile="s", name="currtid2")
-        scope.shared.silent += 1  # bound like stored text, so that no user-defined cast can change the comparison
-        try:
+        with scope.shared.within({MARK: INTERNAL}):
             tests.append(make_operator(scope, ["="], column_value, key, None))
-        finally:
-            scope.shared.silent -= 1
     return tests[0] if len(tests) == 1 else BoolOp("and", tuple(tests))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import parts
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, binds, location_of
@@ -490,6 +491,19 @@ def _nullif(scope: Scope, node: Node) -> Expression:
     return NullIf(call.proc, compared, other, compared.type, compared.typmod)
 
 
+def _with_bound(scope: Scope, name: str, value: Node, bound: Node, location: int) -> Expression:
+    """Compare a value with one bound of BETWEEN.
+
+    Releases up to 0.6.0 compared whole records, so a stored row can have a bound that does not have as many fields.
+    """
+    try:
+        return _compare(scope, (name,), value, bound, location)
+    except QueryError as error:
+        if error.sqlstate != "42601" or not scope.shared.is_stored:
+            raise
+        return make_operator(scope, (name,), bind(scope, value), bind(scope, bound), location)
+
+
 def _between(*, negated: bool, symmetric: bool) -> Callable[[Scope, Node], Expression]:
     def bind_it(scope: Scope, node: Node) -> Expression:
         location = node.get("location", 0)
@@ -498,7 +512,7 @@ def _between(*, negated: bool, symmetric: bool) -> Callable[[Scope, Node], Expre
         def within(a: Node, b: Node) -> Expression:
             first, second, word = ("<", ">", "or") if negated else (">=", "<=", "and")
             ends = (first, a), (second, b)
-            return BoolOp(word, tuple(_compare(scope, (name,), node["lexpr"], end, location) for name, end in ends))
+            return BoolOp(word, tuple(_with_bound(scope, name, node["lexpr"], end, location) for name, end in ends))
 
         once = within(low, high)
         if not symmetric:

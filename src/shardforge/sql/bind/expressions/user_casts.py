@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final
 
 from shardforge.sql.bind.expressions.coercion import CONTEXTS, Coercion, UserCasts, can_coerce
+from shardforge.sql.bind.inheritance import ancestor_types
 from shardforge.sql.bind.scope import Shared
 from shardforge.sql.catalog.bindings import Binding, Sort
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -23,7 +24,7 @@ _CONSIDERED: Final = ("CONSIDERED",)
 
 def considered_casts(shared: Shared) -> UserCasts:
     """The casts with which to choose a function, an operator or a common type."""
-    return partial(_is_considered, shared) if _may_have_casts(shared) else None
+    return partial(_is_considered, shared) if shared.definition.considers_casts and _may_have_casts(shared) else None
 
 
 def applied_casts(shared: Shared) -> UserCasts:
@@ -55,10 +56,14 @@ def applied_cast(shared: Shared, ends: tuple[int, int], context: Coercion) -> Bi
     if known is not None:
         return known
     found = cast_in_catalog(shared.catalog, ends, context)
-    if found is None or ((definition.is_fixed or definition.is_spelled) and can_coerce(*ends, None, context)):
+    if found is None or ((definition.is_fixed or definition.is_spelled) and _converts_anyway(shared, ends, context)):
         return None  # the cast, if there is one, is newer than the text
     definition.record(found)
     return found
+
+
+def _converts_anyway(shared: Shared, ends: tuple[int, int], context: Coercion) -> bool:
+    return can_coerce(*ends, None, context) or ends[1] in ancestor_types(shared.catalog, ends[0])
 
 
 def cast_in_catalog(catalog: CatalogSnapshot | None, ends: tuple[int, int], context: Coercion) -> Binding | None:

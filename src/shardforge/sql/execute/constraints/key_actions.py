@@ -207,7 +207,8 @@ class Incoming:
                 changes = run.spools.extended(changes, group_changes)
             await modifier.many(changes, run)
             await modifier.end(run)
-        if action == "d":  # the default can be the very key that was removed
+        # A row that keeps its value is not checked, but a default or a converted key can be the key that was removed.
+        if action == "d" or (action == "c" and not deleted and self._types.respells):
             run.transaction.writes.hidden = None
             await self._refuse("a", lost, run)
 

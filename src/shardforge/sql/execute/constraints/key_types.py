@@ -55,7 +55,8 @@ def check_comparable(source: Table, key: ForeignKey, target: Table, catalog: Cat
     for attnum, other in zip(key.columns, key.target_columns, strict=True):
         column, referenced = column_of(source, attnum), column_of(target, other)
         cast = _implicit_cast(catalog, column.type_oid, referenced.type_oid)
-        if cast is None or cast.method != "i" or not _converts_by_text(column.type_oid, referenced.type_oid):
+        is_by_text = cast is not None and cast.method == "i" and _converts_by_text(column.type_oid, referenced.type_oid)
+        if not is_by_text or column.type_oid == oids.NUMERIC:  # checks treat 1.0 and 1.00 as one referencing value
             _check_pair(key.name, column, referenced, has_cast=cast is not None)
         elif version < ClusterVersion.V0_7:
             raise too_early("a foreign key that needs a user-defined cast", ClusterVersion.V0_7)
@@ -169,6 +170,8 @@ class KeyTypes:
         """Converts a referencing row's values to the types of the referenced columns."""
         self.assigned = _each([_assigned(oid, column) for column, oid in pairs])
         """Converts a referenced row's values to the form stored in a referencing row."""
+        self.respells = any(column.type_oid in _PLAIN_TEXT and oid in _TEXTS for column, oid in pairs)
+        """Whether an assigned value can reference another key than it came from, as 1 does when it comes from '01'."""
         orders = [_nondeterministic_order(target, column) for column in target_columns]
         older = _older_citexts(target, key)
         self.identity = _each(

@@ -120,10 +120,15 @@ def _plain(p: Printer, node: Node) -> Term:
         [coerced] = make_operator(p.writer_scope, names, None, value, None).args
         name = _operator_name(p, names, None, value.type, (None, coerced.type))
         return Term(p.enclosed(f"{name} {p.operand(p.converted(right, coerced), Kind.OPERATOR)}"), Kind.OPERATOR)
-    if "RowExpr" in node["lexpr"] and right.get("SubLink", {}).get("subLinkType") == "EXPR_SUBLINK":
-        left, name = _subquery_left_side(p, names, node["lexpr"], p.value({"A_Expr": node}))
-        return Term(f"({left} {name} ({query_text(p, right['SubLink']['subselect'], named=False)}))", Kind.TEST)
-    return _compared(p, names, node["lexpr"], right)
+    return _comparison(p, names, node["lexpr"], right, p.value({"A_Expr": node}))
+
+
+def _comparison(p: Printer, names: Sequence[str], left: Node, right: Node, bound: tree.Expression) -> Term:
+    """`left op right`, which can also compare a row constructor with a subquery's row."""
+    if "RowExpr" in left and "SubLink" in right and isinstance(bound, tree.Subquery):
+        row, name = _subquery_left_side(p, names, left, bound)
+        return Term(f"({row} {name} ({query_text(p, right['SubLink']['subselect'], named=False)}))", Kind.TEST)
+    return _compared(p, names, left, right)
 
 
 def _array_comparison(
@@ -224,10 +229,13 @@ def _nullif(p: Printer, node: Node) -> Term:
 def _between(p: Printer, node: Node, *, negated: bool, symmetric: bool) -> Term:
     value, (low, high) = node["lexpr"], node["rexpr"]["List"]["items"]
     below, above, inner, outer = ("<", ">", Kind.OR, Kind.AND) if negated else (">=", "<=", Kind.AND, Kind.OR)
-    ranges = [
-        _joined(p, inner, _compared(p, (below,), value, a), _compared(p, (above,), value, b))
-        for a, b in ((low, high), (high, low))[: 1 + symmetric]
-    ]
+    bound = p.value({"A_Expr": node})
+    assert isinstance(bound, tree.BoolOp), "that is what BETWEEN becomes"
+    ranges = []
+    for ends, within in zip(((low, high), (high, low)), bound.args if symmetric else (bound,), strict=False):
+        assert isinstance(within, tree.BoolOp), "it has a comparison for each end"
+        sides = zip((below, above), ends, within.args, strict=True)
+        ranges.append(_joined(p, inner, *(_comparison(p, (name,), value, end, test) for name, end, test in sides)))
     return _joined(p, outer, *ranges)
 
 
