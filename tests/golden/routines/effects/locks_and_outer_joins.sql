@@ -325,3 +325,17 @@ commit
 values (1) for share
 ---
 select 1 union select 2 for key share
+---
+create view named as select * from owner
+---
+begin
+---
+declare repeated cursor for select o.id, w.id from named o, wallet w where o.id < 3 order by 2, 1 for update of o
+---
+fetch all from repeated
+---
+rollback
+---
+do $$ declare r record; begin for r in select id, g from owner, generate_series(1, 2) g order by 1, 2 for update loop raise notice '%', r; end loop; end $$
+---
+do $$ declare r record; begin for r in select g from generate_series(1, 3) g left join (select * from generate_series(1, 3) h limit 5) t on h = g where h > 0 order by 1 for update loop raise notice '%', r; end loop; end $$

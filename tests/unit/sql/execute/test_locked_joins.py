@@ -69,6 +69,17 @@ async def test_a_row_that_was_waited_for_is_tested_again(
     assert await waiting == expected
 
 
+@pytest.mark.parametrize("order", ["id, copy", "copy, id"])
+async def test_a_cursor_that_restarts_returns_each_match_of_a_row_once(
+    one: Session, other: Session, order: str
+) -> None:
+    query = f"select id, copy, name from named, generate_series(1, 3) copy order by {order}"
+    await run_each(one, *SCHEMA, "begin", f"declare c cursor for {query} for update")
+    first = await run(one, "fetch 2 from c")
+    await run(other, "update owner set name = 'cyd' where id = 3")
+    assert first + await run(one, "fetch all from c") == await run(other, query)
+
+
 async def test_a_shared_plan_accepts_what_each_text_would(session: Session) -> None:
     await run_each(session, *SCHEMA)
     query = f"select w.id from {JOINED} where o.id = 1 or {{}} = 0 for update"

@@ -215,7 +215,10 @@ class _Resuming(Cursor):
         self._places = places
         self._run = run
         self._cursor = BatchLimiter(source.open(run))
-        self._passed: set[Row] = set()
+        self._scanned: dict[Row, int] = {}
+        """How many rows with these row keys the current scan has read. A join can repeat a locked row."""
+        self._returned: dict[Row, int] = {}
+        """The count in `_scanned` of the last returned row with these keys. A restarted scan skips up to it."""
 
     async def next(self, goal: int) -> list[Row] | None:
         run = self._run
@@ -227,6 +230,7 @@ class _Resuming(Cursor):
                     raise serialization_failure() from None
                 self._cursor.close()
                 self._cursor = BatchLimiter(self._source.open(run))
+                self._scanned = {}
                 hidden = run.transaction.writes.hidden
                 run.transaction.begin_statement()
                 run.transaction.writes.hidden = hidden
@@ -237,10 +241,13 @@ class _Resuming(Cursor):
         while (batch := await self._cursor.next(1)) is not None:
             keys = tuple([batch[0][at] for at in self._places])
             hidden = self._run.transaction.writes.hidden
-            if keys in self._passed or (hidden is not None and any(key in hidden for key in keys)):
+            count = self._scanned[keys] = self._scanned.get(keys, 0) + 1
+            if count <= self._returned.get(keys, 0):
+                continue
+            if hidden is not None and any(key in hidden for key in keys):
                 continue  # as in PostgreSQL, skip a row that the cursor's own transaction has modified
             if await self._operator.lock(batch, self._run):
-                self._passed.add(keys)
+                self._returned[keys] = count
                 return batch
         return None
 
