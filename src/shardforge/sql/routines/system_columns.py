@@ -20,7 +20,7 @@ import re
 from functools import lru_cache
 from typing import Any, Final
 
-from shardforge.errors import QueryError
+from shardforge.errors import serialization_failure
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS
 from shardforge.sql.catalog.descriptors import Trigger
 from shardforge.sql.catalog.expressions.form import sql_of
@@ -87,8 +87,6 @@ def _value(name: str, trigger: Trigger, event: Event, ids: TransactionIds, *, is
     if trigger.timing == "b":
         return ids.xmins_to_replace(event.table, [writer.row_key(row)])[0]
     if event.old_xmin is None:
-        raise QueryError(
-            f'trigger "{trigger.name}" cannot read OLD.xmin, because its function was replaced after the row changed',
-            "55000",
-        )
+        detail = f'Trigger "{trigger.name}" cannot read OLD.xmin, as its function was replaced after the row changed.'
+        raise serialization_failure(detail, cause="change of a definition")
     return event.old_xmin

@@ -153,7 +153,8 @@ class VariableResolver:
             return None
         slot, rest = found
         for name, hidden in self._variables[slot].system_columns:
-            if len(rest) == 1 and rest[0] == name:
+            # A view can have a column with the name of a system column.
+            if len(rest) == 1 and rest[0] == name and all(one[0] != name for one in self.fields(slot, catalog) or ()):
                 slot, rest = hidden, ()
         variable = self._variables[slot]
         expression = self._collated(Param(slot, variable.type, variable.typmod), catalog)

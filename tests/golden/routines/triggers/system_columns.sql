@@ -251,3 +251,27 @@ select definition from pg_rules where schemaname = 'public' order by rulename
 create rule bad as on update to notes do instead insert into log values (old.xmin)
 ---
 create rule bad as on insert to item do also insert into log values (old.xmin)
+---
+create table shape (id int primary key, low int, high int)
+---
+insert into shape values (1, 10, 20)
+---
+create view boxes as select id, low as xmin, high as xmax from shape
+---
+create function widen() returns trigger language plpgsql as $$ begin new.xmax := new.xmax + 1; raise notice '% % % %', old.xmin, new.xmin, new.xmax, old.ctid; return new; end $$
+---
+create trigger i instead of update on boxes for each row execute function widen()
+---
+update boxes set xmin = 11
+---
+drop trigger i on boxes
+---
+create rule moved as on update to boxes do instead update shape set low = new.xmin where low = old.xmin
+---
+create rule added as on insert to boxes do instead insert into shape values (new.id, new.xmin, new.xmax)
+---
+update boxes set xmin = 12
+---
+insert into boxes values (2, 3, 4)
+---
+select * from shape order by 1

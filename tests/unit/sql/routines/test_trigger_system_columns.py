@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from unittest.mock import PropertyMock
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from shardforge.sql.execute.context import BATCH_ROWS
 from shardforge.sql.session.session import Session
 from shardforge.versions import OLDEST, VersionGate
-from tests.inprocess import answer, failure, run, run_each
+from tests.inprocess import MEMORY, answer, failure, run, run_each, running_node, session_of
 from tests.locks import begin_waiting
 from tests.pairs import Pair
 from tests.unit.sql.bulk.test_copy import copied
@@ -57,6 +58,21 @@ async def test_each_of_many_rows_has_its_own_xmin(session: Session) -> None:
     assert await run(session, "select * from seen order by id") == shown
 
 
+@TIMINGS
+async def test_old_xmin_of_streamed_writes_and_escalated_locks(timing: str) -> None:
+    config = replace(MEMORY, sql=replace(MEMORY.sql, transaction_stream_size=1, transaction_row_locks=20))
+    async with running_node(config) as node:
+        session = session_of(node)
+        await run_each(session, *SCHEMA, "insert into item select g, 0 from generate_series(2, 120) g", "begin")
+        await run_each(session, "update item set n = 1 where id % 3 = 0", "savepoint s")
+        await run_each(session, "update item set n = 2 where id % 2 = 0", "rollback to s", trigger(timing))
+        assert session.transaction().streamed is not None
+        shown = await run(session, "select id, xmin, id % 3 = 0 from item order by id")
+        await run(session, "delete from item")
+        assert await run(session, "select * from seen order by id") == shown
+        await session.close()
+
+
 async def test_rows_of_copy_have_system_columns(session: Session) -> None:
     await run_each(
         session,
@@ -83,15 +99,18 @@ async def test_a_trigger_without_system_columns_requests_no_id(session: Session)
     assert not session.transaction().number
 
 
-async def test_a_function_that_was_replaced_gets_no_wrong_xmin(session: Session) -> None:
+async def test_a_function_that_was_replaced_gets_no_wrong_xmin(one: Session, other: Session) -> None:
     await run_each(
-        session,
+        one,
         *SCHEMA[:-1],
         "create function keep() returns trigger language plpgsql as 'begin return null; end'",
         "create constraint trigger keep after update on item initially deferred for each row execute function keep()",
-        *("begin", "update item set n = 1", SCHEMA[-1].replace("create", "create or replace")),
+        *("begin", "update item set n = 1"),
     )
-    assert (await failure(session, "commit")).sqlstate == "55000"
+    await run(other, SCHEMA[-1].replace("create", "create or replace"))
+    assert (await failure(one, "commit")).sqlstate == "40001"
+    await run_each(one, "begin", "update item set n = 1", "commit")
+    assert await run(one, "select is_own from seen") == [(False,)]
 
 
 async def test_stored_forms_wait_for_the_cluster_version(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:

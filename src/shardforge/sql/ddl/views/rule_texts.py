@@ -63,7 +63,7 @@ def with_texts(
         rule,
         condition=None if test is None else deparse_expression(test),
         actions=tuple(map(deparse_statement, statements)),
-        system_columns=_system_columns([test, *statements]),
+        system_columns=_system_columns([test, *statements]) if isinstance(relation, Table) else (),
         bindings=recording.definition.bindings(),
         depends_on=tuple(oid for oid in uses.relations if oid != relation.id),
         depends_on_columns=uses.columns,
