@@ -35,6 +35,7 @@ _BUDGET_MIN: Final = 1000
 SAMPLED_ROWS_MIN: Final = limits.declare(__name__, "SAMPLED_ROWS_MIN", 1_000, small=10)
 """Sorting fewer rows than this costs too little to justify a sample."""
 _SAMPLE_SHARE_MAX: Final = 1 / 16
+_SAMPLE_STARTUP_MAX: Final = 0.25
 _SAMPLE_HITS: Final = 4
 """The number of rows that the join should return for a sample, if both plans are equally good."""
 _KEPT_SHARE_MAX: Final = 0.25
@@ -157,8 +158,7 @@ def _choose_walk_or_sort(
             return first
         if sorting.cost >= walking.cost or sorting.cost * _WALK_BONUS <= walking.startup:
             return walking if sorting.cost >= walking.cost else sorting
-        # Groups and windows might fail on a part of their rows.
-        if _may_repeat(source) and not any(isinstance(node, nodes.Aggregate | nodes.Window) for node in above):
+        if _may_repeat(source) and _may_sample(start.input, above):
             return _by_sample(context, walking, sorting, start, want, first)
         return walking if walk_cost <= sorting.cost else sorting
     is_safe = walking.cost <= sorting.cost * _WALK_BONUS or not drops_rows
@@ -178,6 +178,12 @@ def _choose_walk_or_sort(
 def _may_repeat(source: object) -> bool:
     """Whether two plans may both read a relation."""
     return is_repeatable(source) and not walk.has(source, tree.CteScan)
+
+
+def _may_sample(table: Node, above: list[Node]) -> bool:
+    """Whether a table's first rows are cheap, and no grouping or window above could fail on incomplete groups."""
+    is_grouped = any(isinstance(node, nodes.Aggregate | nodes.Window) for node in above)
+    return not is_grouped and table.startup <= table.cost * _SAMPLE_STARTUP_MAX
 
 
 def _by_sample(
