@@ -180,7 +180,7 @@ def compares(proc: int) -> bool:
     return strategy_of(proc) is not None or is_inequality(proc)
 
 
-def arms_of(condition: Expression) -> list[Expression]:
+def arms_of(condition: Expression | Implied) -> list[Expression]:
     """Return the arms of an OR. Any other condition is returned as a single arm."""
     if isinstance(condition, Implied):
         return arms_of(condition.condition)

@@ -217,8 +217,10 @@ class Estimates:
                 equal[known] = max(equal.get(known, 0.0), self._share(condition))
         return combined([*shares, *equal.values(), *(_range_share(list(sides.values())) for sides in bounds.values())])
 
-    def _share(self, condition: Expression) -> float:
+    def _share(self, condition: Expression | Implied) -> float:
         yield_point()
+        if isinstance(condition, Implied):
+            return self._share(condition.condition) if condition.is_tested else 1.0
         match condition:
             case tree.BoolOp(op="and", args=args):
                 return self.share(args)
@@ -238,8 +240,6 @@ class Estimates:
                 return self._listed(left, array)
             case tree.ScalarArrayOp(proc=proc) | tree.Call(proc=proc) if is_inequality(proc):
                 return 0.9
-            case Implied(condition=inner):
-                return self._share(inner) if condition.is_tested else 1.0
             case tree.RowCompare():
                 return BOUND_SHARE
         comparison = self._column_comparison(condition)

@@ -121,6 +121,10 @@ async def _choices() -> None:
             assert not scan.remote_filter(), condition
         first = Scan(session, "SELECT id FROM t WHERE a = 1 AND s ~ 'x' AND a <> 2").remote_filter()
         assert first == Scan(session, "SELECT id FROM t WHERE a = 1").remote_filter(), "up to what cannot be"
+        across = "SELECT id FROM t, generate_series(1, 2) g WHERE abs(a) + a > 0 AND (s {} 'x' AND g = 1 OR a = 2)"
+        assert term_kinds(Scan(session, across.format("LIKE")).remote_filter()).count("Logic") == 2, "a copied OR too"
+        skipped = Scan(session, across.format("~")).remote_filter()
+        assert skipped == Scan(session, "SELECT id FROM t WHERE abs(a) + a > 0").remote_filter(), "or past it"
         given = Scan(session, "SELECT id FROM t WHERE a = $1 AND s = $2", (5, "x")).remote_filter()
         assert given == Scan(session, "SELECT id FROM t WHERE a = 5 AND s = 'x'").remote_filter()
         listed = Scan(session, "SELECT id FROM t WHERE a = ANY($1::int[])", (None,))

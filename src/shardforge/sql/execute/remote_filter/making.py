@@ -107,7 +107,7 @@ class _Terms:
         self._run = run
         self._columns: dict[int, TermIndex] = {}
 
-    def add_conjunction(self, conditions: Sequence[Expression]) -> None:
+    def add_conjunction(self, conditions: Sequence[Any]) -> None:
         """Add the longest pushable prefix of the conditions, followed by their conjunction.
 
         Adds nothing if the first condition is not pushable.

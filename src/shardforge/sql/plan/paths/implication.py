@@ -160,7 +160,7 @@ def _compared(proc: int, left: Expression, right: Expression) -> Any:
     return None if one is None or other is None else found.call(one, other)
 
 
-def as_optional(condition: Expression, row_columns: Set[ColumnId]) -> tuple[Expression, list[Expression]]:
+def as_optional(condition: Expression | Implied, row_columns: Set[ColumnId]) -> tuple[Expression, list[Any]]:
     """Split an optional filter such as `$1 IS NULL OR a = $1` into a guard and the conditions that apply under it.
 
     The guard is true if all arms that use no column in `row_columns` are false or NULL. It is FALSE if the condition is

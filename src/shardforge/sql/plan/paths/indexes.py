@@ -398,7 +398,7 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
 
 def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     """Yield an index union for each OR whose arms can all use an index."""
-    ors, plain = walk.partition(list(conditions), lambda one: isinstance(one, Implied) or len(arms_of(one)) > 1)
+    ors, plain = walk.partition(list(conditions), _has_arms)
     for condition in [one for one in ors if len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
         if found := _arm_paths(context, places, condition, [], plain[:_OTHER_CONDITIONS_MAX]):
             access = Access(places.scan.table.indexes[0], arms=tuple(p.access for p in found), asked=(condition,))
@@ -406,6 +406,11 @@ def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expre
             seeks = sum(path.seeks for path in found if not (path.access.point and path.access.index.primary))
             guard = joined("and", (path.guard for path in found))
             yield Path(access, sum(path.entries for path in found), seeks, used, guard)
+
+
+def _has_arms(condition: Expression | Implied) -> bool:
+    """Whether a condition is an OR. A copy counts even with one arm, because only a union can use it."""
+    return isinstance(condition, Implied) or len(arms_of(condition)) > 1
 
 
 def _arm_paths(
@@ -428,7 +433,7 @@ def _arm_paths(
             options.append(_arm_paths(context, places, parts[at], around, plain))
         if not any(options):
             return []
-        found += min(filter(None, options), key=_rank)
+        found += min([option for option in options if option], key=_rank)
     return found
 
 

@@ -25,7 +25,6 @@ from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
 from shardforge.sql.plan.logical import Apply, Implied, Relation, columns_of, is_pure, with_inputs
 from shardforge.sql.plan.paths.terms import may_fail
 from shardforge.sql.plan.rules.pushdown import push_into
-from shardforge.sql.plan.rules.simplify import is_given
 
 
 def split_or(relation: Relation) -> Relation:
@@ -72,7 +71,7 @@ def _narrowed(side: Relation, ors: list[Expression], joined: set[ColumnId]) -> R
 
 
 def _restriction(condition: Expression, may_copy: Callable[[Expression], bool]) -> Expression | None:
-    """Weaken an OR to the conjuncts of its arms that pass `may_copy`. Returns None if that leaves an arm empty."""
+    """Weaken an OR to the conjuncts of its arms that pass `may_copy`. Returns None if an arm then tests no row."""
     arms: list[Expression] = []
     for arm in each(arms_of(condition)):
         parts: list[Expression] = []
@@ -82,7 +81,7 @@ def _restriction(condition: Expression, may_copy: Callable[[Expression], bool]) 
             elif len(arms_of(part)) > 1 and (nested := _restriction(part, may_copy)) is not None:
                 parts.append(nested)
         copy = walk.conjunction(parts)
-        if copy is None or not (is_given(copy) or any(map(_is_about_rows, parts))):
+        if copy is None or not any(map(_is_about_rows, parts)):
             return None
         arms += arms_of(copy)
     return tree.BoolOp("or", tuple(arms))

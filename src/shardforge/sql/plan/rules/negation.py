@@ -53,6 +53,8 @@ def may_narrow(condition: Expression) -> bool:
             return strategy_of(proc) is not None
         case tree.NullTest() | tree.BooleanTest():
             return not condition.negated
+        case tree.Const(value=value):
+            return not value
     return isinstance(condition, tree.ColumnRef | tree.RowCompare | tree.Subquery)
 
 

@@ -178,7 +178,7 @@ def _match_boolean_comparison(condition: Expression) -> tuple[Expression, Expres
     """
     if type(condition) is tree.Call and condition.proc in (_BOOLEQ, _BOOLNE):
         for value, given in (condition.args, condition.args[::-1]):
-            if is_computed(value) and is_given(given) and not is_given(value):
+            if is_computed(value) and _is_given(given) and not _is_given(value):
                 return value, given, condition.proc == _BOOLEQ
     return None
 
@@ -236,16 +236,16 @@ def _operand_choice(value: Expression) -> _Choice | None:
 
 def _own_choice(value: Expression) -> _Choice | None:
     match value:
-        case tree.Coalesce(args=args) if 1 < len(args) <= _ARMS_MAX and is_given(args[0]):
+        case tree.Coalesce(args=args) if 1 < len(args) <= _ARMS_MAX and _is_given(args[0]):
             rest = replace(value, args=args[1:]) if len(args) > 2 else args[1]
             return _Choice(tree.NullTest(args[0], negated=True), args[0], rest)
-        case tree.Case(whens=whens, subject=None) if len(whens) <= _ARMS_MAX and is_given(whens[0][0]):
+        case tree.Case(whens=whens, subject=None) if len(whens) <= _ARMS_MAX and _is_given(whens[0][0]):
             last = value.otherwise or tree.Const(None, value.type, value.typmod)
             return _Choice(*whens[0], replace(value, whens=whens[1:]) if len(whens) > 1 else last)
     return None
 
 
-def is_given(value: Expression) -> bool:
+def _is_given(value: Expression) -> bool:
     """Whether a value depends only on constants and parameters."""
     return not any(
         isinstance(node, tree.ColumnRef | tree.Subquery | tree.DomainCast | LazyColumn)
@@ -280,14 +280,14 @@ def _expand_choices(
     parts, unchanged = walk.conjuncts(condition), []
     for part in parts:
         arms = arms_of(part)
-        given = list(takewhile(is_given, arms[:-1]))
+        given = list(takewhile(_is_given, arms[:-1]))
         choice = _choice_among(arms[len(given) :]) if depth < _CHOICES_MAX else None
         if choice is None or (not unless and _may_join(part)):
             unchanged.append(part)
             continue
         # A scan evaluates the test before any other condition. If the test can fail, repeat the earlier conditions on
         # parameters in front of it, because they may have prevented that error.
-        sparing = [_fails(one) for one in (*before, *unchanged) if is_given(one)] if _may_fail(given, choice) else []
+        sparing = [_fails(one) for one in (*before, *unchanged) if _is_given(one)] if _may_fail(given, choice) else []
         yield from _optional_filter(unless, unchanged)
         before, unchanged = [*before, *unchanged], []
         yield from _sides(choice, (*unless, *sparing, *given), before, depth + 1)

@@ -192,7 +192,7 @@ class _Extraction:
         if any(_references_both(part, left, right) for part in nested) and join.kind in ("left", "right"):
             # Re-evaluate the nullable side for each row of the preserved side.
             preserved, other = (left, right) if join.kind == "left" else (right, left)
-            result = tree.Join("left", preserved, self._filter(other, [*plain, *nested]), None, lateral=True)
+            result: Relation = tree.Join("left", preserved, self._filter(other, [*plain, *nested]), None, lateral=True)
         else:
             called: list[Parameter] = []
             for part in nested:
@@ -317,7 +317,10 @@ class _Extraction:
         return _each(values, change), relation
 
     def _subquery(self, subquery: tree.Subquery) -> tree.Subquery:
-        return replace(subquery, query=replace(subquery.query, root=self._root(subquery)))
+        root = self._root(subquery)
+        return replace(
+            subquery, query=replace(subquery.query, root=_unsorted(root) if subquery.kind == "exists" else root)
+        )
 
     def _root(self, subquery: tree.Subquery) -> Relation:
         before = subquery.query.root
@@ -325,6 +328,16 @@ class _Extraction:
         if known is None:
             known = self._roots[id(before)] = (before, self.relation(before))
         return known[1]
+
+
+def _unsorted(relation: Relation) -> Relation:
+    """Remove a query's final ORDER BY, which cannot affect whether it returns a row."""
+    match relation:
+        case tree.Sort(input=inner):
+            return inner
+        case tree.Project(input=inner) | tree.Limit(input=inner, with_ties=False):
+            return relation if (below := _unsorted(inner)) is inner else replace(relation, input=below)
+    return relation
 
 
 def _identity(subquery: tree.Subquery) -> Hashable:
