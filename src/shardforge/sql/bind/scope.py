@@ -72,6 +72,8 @@ class Shared:
         """Literals without a type yet, by id(), with their locations."""
         self.shapes: dict[ColumnId, Fields] = {} if env.meanings is None else env.meanings.shapes
         """Fields of columns whose values are anonymous rows."""
+        self.outer_joined_rows: dict[int, Expression] = {}
+        """By id(), the rows of FROM items that a `Case` replaces with NULL where an outer join finds no row."""
         self.collations: dict[ColumnId, str] = {}
         """The collations of table columns that declare one."""
         self.input_collation = "" if env.variables is None else env.variables.collation or ""

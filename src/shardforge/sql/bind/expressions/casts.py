@@ -259,7 +259,20 @@ def _as_other_row(scope: Scope, row: Expression, target: int) -> Expression:
 def _record_to_row(
     scope: Scope, expression: Expression, target: int, context: Coercion, location: int | None
 ) -> Expression:
-    relation = scope.shared.catalog.row_type(target)
+    """Convert a `record` whose fields are known when the statement is bound. Raises: 42846 for any other."""
+    relation, variables = scope.shared.catalog.row_type(target), scope.shared.env.variables
+    match expression:
+        case Relabel(arg=typed):  # in PostgreSQL, a row that is cast to `record` keeps its type
+            if (coerced := coerce_to_target(scope, typed, target, -1, context, location)) is None:
+                raise cannot_cast(scope, typed.type, target, location)
+            return coerced
+        case Case(whens=[(_, row)]) if id(row) in scope.shared.outer_joined_rows:
+            expression = row  # an unmatched row becomes a row of NULLs, as in PostgreSQL
+        case Param(index=index) if variables is not None:
+            fields = variables.fields(index, scope.shared.catalog) or ()
+            values = tuple(FieldSelect(expression, at, field[1], field[2]) for at, field in enumerate(fields))
+            held = _record_to_row(scope, RowExpr(values, tuple(one[0] for one in fields)), target, context, location)
+            return Case(((NullTest(expression, negated=True), held),), None, target)
     if not isinstance(expression, RowExpr) or relation is None:
         raise cannot_cast(scope, oids.RECORD, target, location)
     given, count = expression.args, len(scope.shared.definition.columns(relation))

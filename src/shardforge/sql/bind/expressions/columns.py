@@ -396,6 +396,7 @@ def whole_row(scope: Scope, item_scope: Scope, visible: NamespaceEntry, location
     if isinstance(item, JoinItem):
         raise scope.shared.unsupported("a whole-row reference to a join on the nullable side of another", location)
     key = scope.use(item.presence(), item_scope, location)
+    scope.shared.outer_joined_rows[id(row)] = row
     return Case(((NullTest(key, negated=True), row),), None, row.type)
 
 
