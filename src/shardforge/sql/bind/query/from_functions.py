@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from shardforge.sql import pgdata
 from shardforge.sql.bind.dispatch import bind, location_of
+from shardforge.sql.bind.expressions.coercion import category
 from shardforge.sql.bind.expressions.domain_nulls import EVERYWHERE, passing_nulls
 from shardforge.sql.bind.expressions.domains import in_domains
 from shardforge.sql.bind.expressions.literals import collation_of
@@ -60,12 +61,8 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     for expression, (function, _) in zip(bound, pairs, strict=True):
         _check_top_level(scope, expression, location_of(function))
     outer_definitions = node.get("coldeflist", [])
-    if outer_definitions and len(pairs) > 1:
-        raise scope.shared.error(
-            "ROWS FROM() with multiple functions cannot have a column definition list",
-            "42601",
-            hint="Put a separate column definition list for each function inside ROWS FROM().",
-        )
+    if not scope.shared.is_stored:  # release 0.6.0 stored lists that PostgreSQL rejects
+        _check_definitions(scope, node, [definitions for _, definitions in pairs])
     first_name = column_name(pairs[0][0])
     item = FunctionItem(alias or first_name, lambda: scan)
     item.aliased = alias is not None
@@ -102,6 +99,34 @@ def bind_range_function(scope: Scope, node: Node) -> RangeItem:
     scope.register(columns)
     scan = FunctionScan(tuple(called), tuple(groups), ordinality)
     return item
+
+
+def _check_definitions(scope: Scope, node: Node, own_lists: list[list[Node]]) -> None:
+    """Check the column definition lists of the alias and of each function. Raises: 42601, 42701, 42P16."""
+    shared, outer = scope.shared, node.get("coldeflist", [])
+    location = outer[0]["ColumnDef"].get("location") if outer else None
+    if outer and any(own_lists):
+        raise shared.error("multiple column definition lists are not allowed for the same function", "42601", location)
+    if outer and len(own_lists) > 1:
+        if node.get("is_rowsfrom"):
+            message = "ROWS FROM() with multiple functions cannot have a column definition list"
+            hint = "Put a separate column definition list for each function inside ROWS FROM()."
+        else:
+            message = "UNNEST() with multiple arguments cannot have a column definition list"
+            hint = "Use separate UNNEST() calls inside ROWS FROM(), and attach a column definition list to each one."
+        raise shared.error(message, "42601", location, hint=hint)
+    if outer and node.get("ordinality"):
+        message = "WITH ORDINALITY cannot be used with a column definition list"
+        raise shared.error(message, "42601", location, hint="Put the column definition list inside ROWS FROM().")
+    for definitions in (outer, *own_lists):
+        names: set[str] = set()
+        for column in (one["ColumnDef"] for one in definitions):
+            name, type_oid = column["colname"], written_type(shared, column["typeName"]).oid
+            if name in names:
+                raise shared.error(f'column name "{name}" specified more than once', "42701")
+            if category(type_oid) in ("P", "X") and type_oid not in (oids.RECORD, oids.RECORD_ARRAY):
+                raise shared.error(f'column "{name}" has pseudo-type {format_type(type_oid)}', "42P16")
+            names.add(name)
 
 
 def _apply_column_definitions(scope: Scope, record: Expression, fields: Fields, definitions: list[Node]) -> Expression:
