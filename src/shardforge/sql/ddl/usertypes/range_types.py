@@ -95,7 +95,17 @@ def _parse_attributes(node: Node) -> dict[str, Any]:
             raise QueryError(f'type attribute "{name}" not recognized', "42601")
         if name in found:
             raise QueryError("conflicting or redundant options", "42601")
-        found[name] = option["arg"]["TypeName"]
+        match option.get("arg"):
+            case None:
+                raise QueryError(f"{name} requires a parameter", "42601")
+            case {"TypeName": written}:
+                found[name] = written
+            case {"String": _} as quoted:
+                found[name] = {"names": [quoted]}
+            case _:
+                raise QueryError(
+                    f"argument of {name} must be a {'type name' if name == 'subtype' else 'name'}", "42601"
+                )
     return found
 
 
