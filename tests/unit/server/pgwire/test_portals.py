@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import struct
+
 import pytest
 
 from shardforge.node import Node
-from tests.wire import SYNC, Wire, bind, close, describe, execute, parse, query, with_node
+from tests.wire import SYNC, Wire, bind, close, describe, execute, message, parse, query, text, with_node
 
 pytestmark = pytest.mark.both_builds
 
@@ -173,3 +175,13 @@ def test_a_binary_cursor_gives_binary_values_unless_bind_says_otherwise() -> Non
         (parse("FETCH c") + bind() + execute() + SYNC, ["1", "2", "D 66", "C FETCH 1", "Z T"]),
         (query("SELECT is_binary FROM pg_cursors WHERE name = 'c'"), ["T", "D t", "C SELECT 1", "Z T"]),
     )
+
+
+def test_an_unknown_format_code_is_an_invalid_parameter() -> None:
+    with_format_2 = message(b"B", text("", "ten") + struct.pack("!HHHH", 0, 0, 1, 2))
+    answered((with_format_2 + SYNC, ["ERROR 22023 unsupported format code: 2", "Z E"]))
+
+
+def test_a_function_call_message_cannot_return_a_set() -> None:
+    unnest = message(b"F", struct.pack("!IHHH", 2331, 0, 0, 0))
+    answered((unnest, ['ERROR 0A000 cannot call function "unnest" via fastpath interface', "Z E"]))

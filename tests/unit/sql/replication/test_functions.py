@@ -229,3 +229,11 @@ async def test_the_catalog_tells_what_old_rows_have_in_a_new_column():
             " WHERE attrelid = 't'::regclass AND attnum > 2 ORDER BY attnum"
         )
         assert found == [("{7}", "7"), ('{"so so"}', "so so"), (None, None)]
+
+
+async def test_publications_must_agree_on_a_column_list():
+    async with published() as (_, client):
+        await client.execute("CREATE PUBLICATION q FOR TABLE t (id)")
+        await client.execute("INSERT INTO t VALUES (1, 'a')")
+        with pytest.raises(asyncpg.FeatureNotSupportedError, match="cannot use different column lists for table"):
+            await read(client, "peek", options="'proto_version', '1', 'publication_names', 'p,q'")
