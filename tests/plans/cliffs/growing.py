@@ -17,6 +17,7 @@ from tests.plans.columns import quoted
 ROWS = 1000
 """A large table has at least this many, unless it is empty or has a unique key that cannot be changed."""
 _STEP = 1_000_000
+_KEY_LENGTH = 10
 _STATES_MAX = 8
 _WIDTH_MAX = 100
 """Copies get a short value in place of a wider one that is no key, because loading it is slow."""
@@ -63,8 +64,8 @@ class _Column(NamedTuple):
                 return f"{self.name} + g * {_STEP}"
             case "uuid":
                 return f"md5({self.name}::text || g)::uuid"
-            case "text" | "varchar" | "bpchar":
-                return f"left(md5({self.name} || '/' || g), {self.length if 0 < self.length < 16 else 16})"
+            case "text" | "varchar" | "bpchar" if not 0 < self.length < _KEY_LENGTH:
+                return f"left(md5({self.name} || '/' || g), {_KEY_LENGTH})"
             case "timestamp" | "timestamptz" | "date":
                 return f"{self.name} - g * interval '1 day'"
         return None

@@ -78,7 +78,7 @@ class RecordedFeed:
         recordings.replay(_sent(application.file), self._dsn)
         with psycopg.connect(self._dsn, autocommit=True) as link:
             tables: dict[str, str] = dict(link.execute(_TABLES).fetchall())
-            found = ({a or b for a, b in _TABLE.findall(alike[0].text)} for alike in application.shapes)
+            found = ({a or b for a, b in _TABLE.findall(_unqualified(alike[0].text))} for alike in application.shapes)
             return grown(link, [tables[word] for words in found for word in sorted(words) if word in tables])
 
     def _filled(self, sent: Sent) -> Filled:
@@ -87,11 +87,16 @@ class RecordedFeed:
             with psycopg.connect(self._dsn, autocommit=True) as link:
                 values = _as_texts(link, sent)
         texts = tuple(None if value is None else value.decode() for value in values)
-        return Filled(sent.text.strip().removesuffix(";"), tuple(map(_type_name, sent.types)), texts)
+        return Filled(_unqualified(sent.text).strip().removesuffix(";"), tuple(map(_type_name, sent.types)), texts)
 
 
 def _sent(file: Path) -> list[Sent]:
     return list(recordings.statements(file, until=_REPEATED_PHASE))
+
+
+def _unqualified(text: str) -> str:
+    """The search path chooses between the small and the large tables."""
+    return re.sub(r"\bpublic\.", "", text)
 
 
 def _type_name(oid: int) -> str:
