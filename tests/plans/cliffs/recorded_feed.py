@@ -22,7 +22,7 @@ from tests.plans.slots import UNKNOWN, Filled
 
 _FIRST_PHASE, _REPEATED_PHASE = "migrations", "later_rounds"
 _READS_ROWS = re.compile(r"[\s(]*(SELECT|WITH|UPDATE|DELETE)\b", re.IGNORECASE)
-_LEFT_OUT = re.compile(r"\b(pg_\w+|information_schema|nextval|setval|INSERT)\b|;\s*\w", re.IGNORECASE)
+_LEFT_OUT = re.compile(r"\b(pg_\w+|information_schema|nextval|setval|last_value|INSERT)\b|;\s*\w", re.IGNORECASE)
 """Catalogs, scripts, and what needs the defaults or the sequences, which the large tables lack."""
 _LITERAL = re.compile(r"'(?:[^']|'')*'(?:::\w+)?|\$?\b\d+(?:\.\d+)?\b")
 _TABLE = re.compile(r'\b(?:FROM|JOIN|UPDATE|USING)\s+\(*"?(\w+)|,\s*"?(\w+)"?(?![\w".(])', re.IGNORECASE)
