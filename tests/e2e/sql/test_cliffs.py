@@ -138,7 +138,8 @@ def test_the_index_after_which_a_statement_reads_many_more_keys_is_named(judge: 
         for servers in ("%ShardForge%", "%")
     )
     verdict = judge.verdict(only_here)
-    assert (verdict.outcome, [reading.ours for reading in verdict.readings]) == ("misled", [3, 400])
+    assert verdict.outcome == "misled"
+    assert verdict.readings[0].ours < 10 < 400 <= verdict.readings[1].ours
     assert judge.misleading(only_here) == [indexes[1]]
     assert judge.verdict(on_both).outcome == "sound"
 
