@@ -73,7 +73,7 @@ def test_many_keys_are_sorted_in_parts(pacer: Counting, count: int, order: str) 
 
 def test_a_long_condition_as_text(pacer: Counting) -> None:
     one = tree.Const(1, oids.INT4)
-    text = Namer({}).of(tree.BoolOp("or", (one,) * COUNT))
+    text = Namer({}, None, shows_constants=True).of(tree.BoolOp("or", (one,) * COUNT))
     assert text.count(" OR ") == COUNT - 1
     assert pacer.yields >= COUNT
 
