@@ -31,6 +31,15 @@ class Const:
     type: int
     typmod: int = -1
 
+    def __eq__(self, other: object) -> bool:
+        """Whether one can replace the other. Equal values may not: an expression can distinguish 1.0 from 1.00."""
+        if not isinstance(other, Const) or self.type != other.type or self.typmod != other.typmod:
+            return False
+        value = self.value
+        if value is other.value:
+            return True
+        return bool(value == other.value) and (type(value) in (int, str, bytes) or repr(value) == repr(other.value))
+
 
 @tree_node
 class Param:
