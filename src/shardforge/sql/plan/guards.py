@@ -95,7 +95,7 @@ class Guards:
 
     def is_early(self, condition: Expression) -> bool:
         """Whether a condition can be evaluated before the statement runs, and keeps that value until its end."""
-        if walk.references(condition):
+        if walk.references(condition) or walk.is_volatile(condition):
             return False
         parts = [part for part in walk.nodes(condition) if type(part) is not tree.Placeholder]  # of an array's cast
         if not all(can_evaluate_early(part) and getattr(part, "proc", 0) < FIRST_USER_OID for part in parts):

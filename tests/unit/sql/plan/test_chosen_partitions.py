@@ -12,7 +12,7 @@ from shardforge.ids import TableId
 from shardforge.node import Node
 from shardforge.sql.catalog import partitioning
 from shardforge.sql.catalog.partitioning import PartitionBound, PartitionColumn, Partitioning, PartitionMap
-from shardforge.sql.session.plan_cache.outline import PartitionPlans
+from shardforge.sql.session.plan_cache.outline import ChosenPlans
 from shardforge.sql.session.session import Session
 from shardforge.sql.types import oids
 from tests.inprocess import failure, run, run_prepared, run_script, session_of
@@ -99,7 +99,7 @@ async def test_ever_new_lists_end_in_one_plan_with_the_same_answers(node: Node, 
 
 async def test_plans_make_room_and_end_with_their_outline(node: Node, session: Session) -> None:
     assert node.instance is not None
-    node.instance.plans.partitions = PartitionPlans(2)
+    node.instance.plans.partitions = ChosenPlans(2)
     await _create(session, "p", "RANGE", 4)
     for day in 0, 1, 2, 3, 0:
         await run(session, "INSERT INTO p VALUES ($1, 0) ON CONFLICT DO NOTHING", (day,))

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import re
+import weakref
 
 import pytest
 
 from shardforge.errors import QueryError
-from shardforge.sql.session.plan_cache.cache import LruCache
+from shardforge.sql.parse import parse
+from shardforge.sql.session.plan_cache.outline import ChosenPlans
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
 from tests.inprocess import run, run_script
@@ -137,17 +140,48 @@ async def test_a_null_parameter_that_no_row_can_match_reads_nothing(session: Ses
 async def test_only_the_outcomes_that_occur_are_planned_and_few_are_kept(session: Session) -> None:
     filters = " AND ".join(f"(${n}::int IS NULL OR m.id > ${n})" for n in range(1, 21))
     query = f"SELECT count(*) FROM {JOINED} WHERE t.id = 2 AND {filters}"
-    kept = session.instance.plans.variants = LruCache(3)
+    session.instance.plans.variants = ChosenPlans(3)
     before = variants_made(session)
     for given in range(5):
         for bound, count in (0, 2), (1, 1):
             assert await run(session, query, tuple(bound if n == given else None for n in range(20))) == [(count,)]
-    assert (variants_made(session) - before, kept.count()) == (5, 3)
+    kept = session.prepare(query).executable.guards.variants.plans
+    assert (variants_made(session) - before, len(kept)) == (5, 3)
 
 
 async def test_a_guard_that_fails_raises_only_if_the_statement_reaches_it(session: Session) -> None:
     query = "SELECT id FROM mail WHERE id < $2::int AND id > 0 AND (tries = 0 OR $1::text::int = 0)"
     assert await run(session, query, ("x", 2)) == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "text"),
+    [
+        ("scale(1.0)::text", "scale(1.00)::text", "1"),
+        ("'0'::float8::text", "'-0'::float8::text", "0"),
+        ("'[1.0]'::jsonb ->> 0", "'[1.00]'::jsonb ->> 0", "1.0"),
+        ("('{1.0}'::numeric[])[1]::text", "('{1.00}'::numeric[])[1]::text", "1.0"),
+    ],
+)
+async def test_conditions_differ_if_their_constants_are_equal_but_not_identical(
+    session: Session, one: str, other: str, text: str
+) -> None:
+    for condition, expected in (
+        (f"({one} = $1 OR id = 1) AND ({other} = $1 OR id = 2)", [(2,)]),
+        (f"{other} = $1 OR {one} = $1 OR id = 1", [(1,), (2,), (3,)]),
+        (f"({one} = $1 AND id = 1) OR ({other} = $1 AND id = 2)", [(1,)]),
+    ):
+        query = f"SELECT id FROM mail WHERE id < 4 AND ({condition}) ORDER BY id"
+        assert await run(session, query, (text,)) == expected, condition
+
+
+async def test_a_variant_is_freed_with_its_plan(session: Session) -> None:
+    prepared = session.prepare_parsed(parse("SELECT id FROM mail WHERE state = $1")[0])  # as for a very long text
+    variant = weakref.ref(session.for_values(prepared, ("waiting",)).executable)
+    assert variant() is session.for_values(prepared, ("waiting",)).executable is not prepared.executable
+    del prepared
+    gc.collect()
+    assert variant() is None
 
 
 async def test_a_variant_does_not_outlive_its_index(session: Session) -> None:
@@ -201,6 +235,8 @@ async def test_explain_shows_the_values_of_lists(session: Session) -> None:
 async def test_a_generic_plan_names_the_values_that_get_another(session: Session) -> None:
     plan = await explained(session, "EXPLAIN (GENERIC_PLAN) SELECT id FROM mail WHERE state = $1")
     assert "Replanned For: ($1 = 'waiting'::text)" in plan
+    volatile = "EXPLAIN (GENERIC_PLAN) SELECT id FROM mail WHERE clock_timestamp() > $1 OR id = 1"
+    assert "Replanned For" not in await explained(session, volatile)
 
 
 async def test_an_error_points_into_the_text_of_explain(session: Session) -> None:

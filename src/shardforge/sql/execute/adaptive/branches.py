@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
+from typing import Any
 
 from shardforge.errors import DatabaseError
 from shardforge.sql.bind.tree import Expression
@@ -61,6 +62,8 @@ class GuardTests:
 
     def __init__(self, guards: Sequence[Expression]) -> None:
         self._tests = [(1 << n, compile_expression(one, {})) for n, one in enumerate(guards) if not may_wait(one)]
+        self.variants: Any = None
+        """The plan cache stores the plan's variants here, so that they are freed with the plan."""
 
     def outcome(self, given: Parameters) -> int:
         """Return the number whose bit n is set if guard n is true."""

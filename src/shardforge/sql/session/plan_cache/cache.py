@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from shardforge.scheduler.waiting import Signal
 from shardforge.sql.catalog.kinds import StoredRelation
-from shardforge.sql.session.plan_cache.outline import ChosenPlan, PartitionPlans
+from shardforge.sql.session.plan_cache.outline import ChosenPlans
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.templates import TemplatePlans
 from shardforge.sql.session.plan_cache.tenants.models import Models
@@ -77,9 +77,9 @@ class PlanCache:
         """Plans by statement text."""
         self.forms: LruCache[TemplatePlans] = LruCache(size_max)
         """Plans by statement template."""
-        self.partitions = PartitionPlans(PARTITION_PLANS_FACTOR * size_max)
+        self.partitions = ChosenPlans(PARTITION_PLANS_FACTOR * size_max)
         """The plans of outlines. They are separate, so that one table's partitions cannot evict other plans."""
-        self.variants: LruCache[ChosenPlan] = LruCache(VARIANTS_FACTOR * size_max)
+        self.variants = ChosenPlans(VARIANTS_FACTOR * size_max)
         """The variants of plans. They are separate, so that the outcomes of one statement cannot evict other plans."""
         self.commands: LruCache[Prepared] = LruCache(min(size_max, COMMANDS_MAX))
         """BEGIN, SET and similar commands. They are separate, so that varying values and names cannot evict plans."""

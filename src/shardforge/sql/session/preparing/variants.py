@@ -17,7 +17,7 @@ from shardforge.sql.execute.fastpath.parameters import Parameters
 from shardforge.sql.parse.constants import lift, trimmed
 from shardforge.sql.plan import plan
 from shardforge.sql.plan.guards import OpenGuards
-from shardforge.sql.session.plan_cache.outline import ChosenPlan
+from shardforge.sql.session.plan_cache.outline import ChosenPlan, PlanOwner
 from shardforge.sql.session.plan_cache.prepared import Prepared
 from shardforge.sql.session.plan_cache.route import Route
 from shardforge.sql.session.preparing import tenant_plans
@@ -72,8 +72,16 @@ def _open_guards(prepared: Prepared) -> OpenGuards:
     return guards
 
 
+def _owner(prepared: Prepared) -> PlanOwner:
+    guards = None if prepared.executable is None else prepared.executable.guards
+    assert guards is not None, "only a plan with open guards has variants"
+    owner: PlanOwner = guards.variants or PlanOwner()
+    guards.variants = owner
+    return owner
+
+
 def _key(prepared: Prepared, outcome: int) -> object:
-    return _open_guards(prepared), outcome, prepared.dependencies.scope  # roles may share a plan, but not its scope
+    return outcome, prepared.dependencies.scope  # roles may share a plan, but not its scope
 
 
 def _tenant_key(prepared: Prepared, outcome: int, scope: object) -> tuple[object, ...]:
@@ -88,8 +96,7 @@ def _may_have_copies(prepared: Prepared) -> bool:
 
 
 def _find(session: SessionState, prepared: Prepared, outcome: int) -> ChosenPlan | None:
-    cache = session.instance.plans
-    found = cache.variants.get(_key(prepared, outcome))
+    found = session.instance.plans.variants.get(_owner(prepared), _key(prepared, outcome))
     if found is not None and session.holds(found.dependencies):
         return found
     if not _may_have_copies(prepared) or not session.is_fresh(prepared):
@@ -105,7 +112,7 @@ def _found_or_built(session: SessionState, prepared: Prepared, outcome: int) -> 
     found = _find(session, prepared, outcome)
     if found is None:
         found = _plan(session, prepared, outcome, catalog)
-        session.instance.plans.variants.put(_key(prepared, outcome), found)
+        session.instance.plans.variants.put(_owner(prepared), _key(prepared, outcome), found)
         if _may_have_copies(prepared):
             key = _tenant_key(prepared, outcome, prepared.dependencies.scope)
             tenant_plans.offer(session, key, prepared.text, prepared.with_plan(found, None))
