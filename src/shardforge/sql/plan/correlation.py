@@ -51,6 +51,23 @@ def lifted_from(root: Relation, *, has_values: bool, nested: bool) -> Lifted | N
     return lifting.of(root if has_values else _without_values(root))
 
 
+def pulled_up_conditions(subquery: tree.Subquery, row: Relation) -> list[Expression]:
+    """Return the conditions of a subquery that PostgreSQL tests directly on the rows of `row`, before it joins them.
+
+    It does so only for an EXISTS whose WHERE alone is correlated, and only with that relation. Any other subquery runs
+    after the row's other conditions, which may keep it from failing.
+
+    Source: PostgreSQL 15, convert_EXISTS_sublink_to_join (src/backend/optimizer/plan/subselect.c).
+    """
+    where = _without_values(subquery.query.root)
+    if subquery.kind != "exists" or not isinstance(where, tree.Filter) or free_columns(where.input):
+        return []
+    outer = free_columns(where)
+    if not outer.issubset(columns_of(row)):
+        return []
+    return [part for part in walk.conjuncts(where.condition) if walk.references(part) <= outer and is_repeatable(part)]
+
+
 def _without_values(relation: Relation) -> Relation:
     """Strip the top operators that cannot affect whether a relation is empty."""
     while True:

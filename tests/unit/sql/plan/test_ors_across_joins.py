@@ -53,7 +53,7 @@ BY_SWITCH = {
         f"SELECT (SELECT sum(t.id) FROM {JOIN} WHERE t.open @> o.id OR {OTHER_ARM}) FROM customer o WHERE id = 7",
         f"DELETE FROM ticket t USING customer c WHERE c.id = t.customer AND {TAGGED} RETURNING t.id",
     ],
-    "push_conditions": [
+    "subqueries_as_joins": [
         "SELECT id FROM ticket t WHERE EXISTS (SELECT FROM customer c WHERE c.id = t.customer AND t.tags && ARRAY[7])"
     ],
     "simplify": [
@@ -86,7 +86,8 @@ SETTINGS = """
 CREATE TABLE kind (id int PRIMARY KEY, name text); INSERT INTO kind VALUES (1, 'number'), (2, 'word');
 CREATE TABLE setting (id int PRIMARY KEY, kind int, value text);
 INSERT INTO setting VALUES (1, 1, '5'), (2, 2, 'dark'), (3, 1, '0'), (4, NULL, 'lost'), (5, 2, 'light');
-CREATE FUNCTION parsed(text) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1; END'
+CREATE FUNCTION parsed(text) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN $1; END';
+CREATE FUNCTION is_number(text) RETURNS bool LANGUAGE plpgsql IMMUTABLE AS $$BEGIN RETURN $1 < 'a'; END$$
 """
 
 
@@ -120,3 +121,29 @@ async def test_a_copy_stays_above_row_security(session: Session) -> None:
             f"SELECT s.id FROM {view} s JOIN kind k ON k.id = s.kind WHERE s.value::int > 1 OR s.id = 9 AND k.id = 2"
         )
         assert await run(session, query) == [(1,)]
+
+
+async def test_a_subquery_that_postgresql_runs_for_each_row_keeps_its_guards(session: Session) -> None:
+    await run_script(session, SETTINGS)
+    large, own_kind = "s.value::int > 1", "FROM kind k WHERE k.id = s.kind"
+    for condition in (
+        f"is_number(value) AND kind IN (SELECT id FROM kind WHERE {large})",
+        f"is_number(value) AND EXISTS (SELECT FROM kind k JOIN kind o ON o.id = k.id AND {large} WHERE k.id = s.kind)",
+        f"EXISTS (SELECT {own_kind} AND k.name = 'number' AND EXISTS (SELECT FROM kind WHERE id = k.id AND {large}))",
+        f"EXISTS (SELECT {own_kind} AND is_number(s.value) AND k.id + 4 = s.value::int)",
+    ):
+        assert await run(session, f"SELECT id FROM setting s WHERE {condition}") == [(1,)], condition
+
+
+async def test_a_users_function_still_guards_the_join_key_that_all_arms_share(session: Session) -> None:
+    await run_script(session, SETTINGS)
+    arms = "is_number(s.value) AND o.kind = 2 AND {0} OR s.id = 3 AND {0}".format("s.value::int = abs(o.id)")
+    assert await run(session, f"SELECT s.id, o.id FROM setting s, setting o WHERE {arms}") == [(1, 5)]
+
+
+async def test_an_exists_keeps_the_order_that_selects_the_rows_of_a_side_effect(session: Session) -> None:
+    await run_script(session, f"{SETTINGS}; CREATE SEQUENCE last")
+    await run(
+        session, "SELECT EXISTS (SELECT FROM (SELECT setval('last', id) FROM setting ORDER BY id DESC LIMIT 1) s)"
+    )
+    assert await run(session, "SELECT currval('last')") == [(5,)]

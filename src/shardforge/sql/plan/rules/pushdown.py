@@ -30,7 +30,6 @@ from shardforge.sql.plan.logical import (
     acts_on,
     columns_of,
     is_computed,
-    is_repeatable,
     padded_columns,
     rejects_null,
     substitute,
@@ -270,9 +269,9 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
         if volatile:
             to_right, at_join = [], on_conditions
         if kind == "semi" and any(walk.references(part) & right_columns for part in at_join) and not volatile:
-            # Push down the conditions on only the left row, so that the semi join may start with its right side.
+            # Push down the comparisons on only the left row, so that the semi join may start with its right side.
             left_only, at_join = walk.partition(
-                at_join, lambda c: not walk.references(c) & right_columns and (is_discreet(c) or is_repeatable(c))
+                at_join, lambda c: not walk.references(c) & right_columns and is_discreet(c)
             )
             to_left += left_only
         to_left += _not_null_conditions(join.left, at_join) if kind == "semi" else ()

@@ -28,7 +28,7 @@ from shardforge.sql.bind.effects import observable, sees
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.comparisons import as_comparison
-from shardforge.sql.plan.correlation import lifted_from
+from shardforge.sql.plan.correlation import lifted_from, pulled_up_conditions
 from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, leaves
 from shardforge.sql.plan.logical import (
     Apply,
@@ -43,6 +43,7 @@ from shardforge.sql.plan.logical import (
     is_repeatable,
     pass_through,
     substitute,
+    with_conditions,
     with_inputs,
 )
 
@@ -285,7 +286,11 @@ class _Extraction:
             return None
         for join in found.beside:
             left = replace(join, left=left)
-        return tree.Join(kind, left, found.relation, _all([*found.conditions, *pairs]))
+        pulled_up = pulled_up_conditions(condition, left) if kind == "semi" else []
+        early, joining = walk.partition([*found.conditions, *pairs], pulled_up.__contains__)
+        if not joining:  # an empty subquery then keeps them from being evaluated
+            early, joining = [], early
+        return tree.Join(kind, with_conditions(left, early), found.relation, _all(joining))
 
     # ---- expressions -----------------------------------------------------------------------------
 
@@ -318,9 +323,9 @@ class _Extraction:
 
     def _subquery(self, subquery: tree.Subquery) -> tree.Subquery:
         root = self._root(subquery)
-        return replace(
-            subquery, query=replace(subquery.query, root=_unsorted(root) if subquery.kind == "exists" else root)
-        )
+        if subquery.kind == "exists" and is_pure(root):  # the order decides which rows a side effect applies to
+            root = _unsorted(root)
+        return replace(subquery, query=replace(subquery.query, root=root))
 
     def _root(self, subquery: tree.Subquery) -> Relation:
         before = subquery.query.root
