@@ -42,6 +42,8 @@ DATA = Data(
 )
 BY_INDEX = Filled("SELECT id FROM t WHERE a = $1", ("int4",), ("7",))
 NO_INDEX = "SET LOCAL shardforge.planner_off = 'index_scans'"
+NO_FAST_PATHS = "SET LOCAL shardforge.fast_paths_off = on"
+"""A fast path that outlasts its time slice is declined, and the keys that it has read are then read again."""
 TOTAL = "CREATE FUNCTION total() RETURNS int8 LANGUAGE sql RETURN (SELECT sum(b) FROM t)"
 
 
@@ -134,12 +136,11 @@ def test_the_index_after_which_a_statement_reads_many_more_keys_is_named(judge: 
     judge.add(indexes := (Index("idle", "t", "(b)"), Index("guilty", "t", "(b) WHERE a = 1"), Index("z", "t", "(a)")))
     bound = "CASE WHEN to_regclass('guilty') IS NOT NULL AND version() LIKE '{}' THEN 400 ELSE 3 END"
     only_here, on_both = (
-        Probe(Filled(f"SELECT sum(b) * 0 FROM t WHERE id <= (SELECT {bound.format(servers)})"))
+        Probe(Filled(f"SELECT sum(b) * 0 FROM t WHERE id <= (SELECT {bound.format(servers)})"), setup=(NO_FAST_PATHS,))
         for servers in ("%ShardForge%", "%")
     )
     verdict = judge.verdict(only_here)
-    assert verdict.outcome == "misled"
-    assert verdict.readings[0].ours < 10 < 400 <= verdict.readings[1].ours
+    assert (verdict.outcome, [reading.ours for reading in verdict.readings]) == ("misled", [3, 400])
     assert judge.misleading(only_here) == [indexes[1]]
     assert judge.verdict(on_both).outcome == "sound"
 
