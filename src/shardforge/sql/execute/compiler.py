@@ -213,9 +213,9 @@ class Compiler:
                     for rival in node.rivals
                 ]
                 return Race(self._scan(scan), rivals, node)
-            case nodes.Choice(plans=(first, second), top=top, budget=budget):
+            case nodes.Choice(plans=(first, second), top=top):
                 plans = [self.compile(first), self._compile_fallback(second)]
-                return Choice(plans, node.sorting, sorting.compiled_top(top), budget)
+                return Choice(plans, sorting.compiled_top(top), node)
             case nodes.Lead(plans=(best, *rivals)):
                 return Lead([self.compile(best), *map(self._compile_fallback, rivals)], node)
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):

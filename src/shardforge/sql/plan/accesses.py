@@ -108,10 +108,10 @@ class Access:
 
 
 class Count(NamedTuple):
-    """A run-time test by which a `nodes.Lead` chooses among its alternative join plans.
+    """A run-time test by which a `nodes.Lead` or a `nodes.Choice` chooses among its plans.
 
     The executor counts the index entries of `accesses`. If there are at most `most` in total, the plan number `plan` is
-    estimated to cost no more than half as much as the default plan.
+    estimated to cost less than the default plan.
     """
 
     accesses: tuple[tuple[Table, Access], ...]

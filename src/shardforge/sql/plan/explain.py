@@ -114,8 +114,11 @@ class _Explainer:
                 yield from (("", inner), ("SubPlan" if arguments.columns else "InitPlan", plan))
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):
                 yield from (("", then), (f"Unless {self.text.of(guard)}", otherwise))
-            case nodes.Choice(plans=(first, second), budget=budget):
-                yield from (("", first), (f"Rival plan after {budget} rows", second))
+            case nodes.Choice(plans=(first, second), budget=budget, trial=trial, counts=counts):
+                before = (
+                    f", and first for up to {trial} rows" if trial else ", and first for few rows" if counts else ""
+                )
+                yield from (("", first), (f"Rival plan after {budget} rows{before}", second))
             case nodes.Lead(plans=plans, counts=counts):
                 limits = {count.plan: count.most for count in counts}
                 yield "", plans[0]

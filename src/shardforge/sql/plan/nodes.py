@@ -238,15 +238,14 @@ class Branch(Node):
 
 @plan_node
 class Choice(Node):
-    """Alternates between an index-ordered plan and a sorting plan for a top-N query, until one finishes.
-
-    Each turn's row budget grows from `budget`. `plans[sorting]` is the sorting plan, used if there is no LIMIT.
-    """
+    """Alternates between a walk and a sort for a top-N query, until one finishes (`execute.adaptive.choice`)."""
 
     plans: tuple[Node, Node]
     sorting: int
     top: Top
     budget: int
+    trial: int
+    counts: tuple[Count, ...]
 
 
 @plan_node

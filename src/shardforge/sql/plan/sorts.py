@@ -21,6 +21,7 @@ from shardforge.sql.plan import costs, nodes, steps
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS
+from shardforge.sql.plan.joins.leads import counts_before_walk
 from shardforge.sql.plan.logical import is_repeatable
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.nearest import with_nearest
@@ -32,6 +33,8 @@ from shardforge.sql.types import oids
 _WALK_BONUS: Final = 1.5
 """A walk is preferred up to this multiple of a sort's estimated cost, because a sort always reads all rows."""
 _BUDGET_MIN: Final = 1000
+_TRIAL_READS: Final = (2, 16)
+"""The least and the most rows that the trial of a walk may read for each row that is wanted."""
 SAMPLED_ROWS_MIN: Final = limits.declare(__name__, "SAMPLED_ROWS_MIN", 1_000, small=10)
 """Sorting fewer rows than this costs too little to justify a sample."""
 _SAMPLE_SHARE_MAX: Final = 1 / 16
@@ -171,8 +174,22 @@ def _choose_walk_or_sort(
         sorting=int(prefers_walk),
         top=top,
         budget=max(round(max(min(walk_cost, sorting.cost) * 2, _min_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
+        trial=0 if prefers_walk else _trial(walking, sorting, want.rows),
+        counts=counts_before_walk(context, sorting, walk_cost) if prefers_walk else (),
         **steps.streaming(first),
     )
+
+
+def _trial(walking: Node, sorting: Node, rows: float) -> int:
+    """Return the rows that a walk may read before a sort that is estimated to be cheaper, or 0 for no trial.
+
+    The walk's estimate rests on guessed selectivities, and it ends at once if most rows pass. Trying that costs at most
+    half of what the sort is certain to cost.
+    """
+    least, most = (reads * max(rows, 1.0) for reads in _TRIAL_READS)
+    affordable = _min_cost(sorting) / 2
+    trial = min(affordable / costs.FETCH, most)
+    return round(trial) if trial >= least and walking.startup <= affordable else 0
 
 
 def _may_repeat(source: object) -> bool:
@@ -247,9 +264,14 @@ def _min_cost(node: Node) -> float:
             nodes.IndexJoin(left=inner)
             | nodes.Project(input=inner)
             | nodes.Filter(input=inner)
+            | nodes.Distinct(input=inner)
             | nodes.Sort(input=inner)
         ):
             return _min_cost(inner)
+        case nodes.HashJoin(left=left, right=right, kind=kind, left_first=left_first):
+            # The side that is read first may turn out empty, and end the join.
+            first, second = (_min_cost(left), _min_cost(right)) if left_first else (_min_cost(right), _min_cost(left))
+            return first + second if first or (kind not in ("inner", "semi") and not left_first) else 0.0
     return 0.0
 
 

@@ -12,10 +12,28 @@ from shardforge.sql.execute.cursors import Cursor
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.pairs import entries_up_to
 from shardforge.sql.plan import nodes
+from shardforge.sql.plan.accesses import Count
 
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 100, small=2)
 """The first round counts at most this many entries of each access."""
 GROWTH: Final = 4
+
+
+class EntryCount:
+    """A compiled `Count`."""
+
+    def __init__(self, count: Count) -> None:
+        self._accesses = [AccessReader(table, access, {}) for table, access in count.accesses]
+        self.most = count.most
+        self.plan = count.plan
+
+    async def has_at_most(self, limit: int, run: Run) -> bool:
+        """Whether its accesses together select no more index entries than this."""
+        for access in self._accesses:
+            limit -= await entries_up_to(access, run, limit)
+            if limit < 0:
+                return False
+        return True
 
 
 class Lead(Prelude):
@@ -30,7 +48,7 @@ class Lead(Prelude):
     def __init__(self, plans: list[Operator], node: nodes.Lead) -> None:
         super().__init__(node.columns)
         self._plans = plans
-        self._counts = [([AccessReader(*pair, {}) for pair in count.accesses], count) for count in node.counts]
+        self._counts = [EntryCount(count) for count in node.counts]
         self._first_divisor = 1
         while len(node.counts) > 1 and max(count.most for count in node.counts) > FIRST_ENTRIES * self._first_divisor:
             self._first_divisor *= GROWTH
@@ -38,16 +56,8 @@ class Lead(Prelude):
     async def begin(self, run: Run) -> Cursor:
         divisor = self._first_divisor
         while divisor:
-            for accesses, count in self._counts:
-                if await _have_at_most(accesses, count.most // divisor, run):
+            for count in self._counts:
+                if await count.has_at_most(count.most // divisor, run):
                     return self._plans[count.plan].open(run)
             divisor //= GROWTH
         return self._plans[0].open(run)
-
-
-async def _have_at_most(accesses: list[AccessReader], limit: int, run: Run) -> bool:
-    for access in accesses:
-        limit -= await entries_up_to(access, run, limit)
-        if limit < 0:
-            return False
-    return True

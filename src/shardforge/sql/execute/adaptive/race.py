@@ -14,7 +14,7 @@ from shardforge import limits
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
-from shardforge.sql.execute.cursors import Cursor
+from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
 from shardforge.sql.execute.operators.basic import Operator
 from shardforge.sql.execute.operators.scans import TableScanOperator
 from shardforge.sql.execute.pairs import KeptEntries, entries_up_to
@@ -24,6 +24,11 @@ FIRST_ROWS: Final = limits.declare(__name__, "FIRST_ROWS", 32, small=2)
 """The scan reads at least this many rows before it first counts the rivals' entries."""
 FIRST_ENTRIES: Final = limits.declare(__name__, "FIRST_ENTRIES", 400, small=2)
 """The minimum number of entries to count if the rivals are counted before the scan starts."""
+FEW_ENTRIES: Final = limits.declare(__name__, "FEW_ENTRIES", 64, small=1)
+"""A rival with at most this many entries wins the first count, however cheap the scan's rows have been."""
+LONG_PAGE: Final = limits.declare(__name__, "LONG_PAGE", 128, small=4)
+"""A walk through a whole table for at least this many rows first looks for a rival that is nearly empty."""
+PAGE_ROWS_PER_ENTRY: Final = 16
 MARGIN: Final = 2
 """In the count before the scan starts, a rival wins if it has at most this multiple of its estimated entries."""
 GROWTH: Final = 4
@@ -50,6 +55,8 @@ class Race(Operator):
         self.key = self.layout[node.key]
         self.first_entries = max(FIRST_ENTRIES, MARGIN * node.expected) if node.counts_first else 0
         """The number of entries to count for each rival before the scan starts."""
+        self.walks_table = node.scan.ordered and not node.scan.access.equal
+        """Whether the scan was chosen for its order alone, so that it is likely to read a full first batch."""
         self.has_effects = scan.has_effects
 
     def first_scan(self) -> Operator | None:
@@ -85,10 +92,12 @@ class _Racing(Cursor):
                     return None
                 self._pairs = race.scan.as_needed(source, run)
                 self._next_count_at = max(FIRST_ROWS, min(goal + 1, FIRST_ENTRIES))
+                if race.walks_table and LONG_PAGE <= goal < ALL_ROWS:
+                    await self._count(min(goal // PAGE_ROWS_PER_ENTRY, FEW_ENTRIES))
         while self._winner is None:
             if 0 <= self._next_count_at <= self._read:
                 self._next_count_at = GROWTH * self._read
-                await self._count(0)
+                await self._count(FEW_ENTRIES)
                 continue
             assert self._pairs is not None, "the scan has begun"
             found = await self._pairs.next(goal if self._next_count_at < 0 else min(goal, self._next_count_at))

@@ -11,6 +11,7 @@ for the rows that remain if it is true, and the same guard chooses between the t
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain
@@ -29,9 +30,12 @@ from shardforge.sql.plan.paths.terms import may_fail
 
 COST_MIN: Final = limits.declare(__name__, "COST_MIN", 2000, small=1)
 """The minimum cost of a join that gets rivals. A cheaper one gains too little to justify the planning time."""
+RISKY_COST_MIN: Final = limits.declare(__name__, "RISKY_COST_MIN", 500, small=1)
+"""The same for a join that reads a share of a table whatever its other inputs select, and so grows with that table."""
 FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
 """The row count that a rival plan assumes for its first input."""
 RIVALS_MAX: Final = 2
+_BEFORE_WALK_MAX: Final = 100
 _PASS_THROUGH: Final = (
     nodes.Race,
     nodes.Lead,
@@ -58,10 +62,13 @@ class Beginning(NamedTuple):
 
 def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Iterable[Beginning]) -> Node:
     """Add to `best`, the plan for `rows` rows, a rival for each input that may be far smaller than estimated."""
-    if best.cost < COST_MIN:
-        return best
-    candidates = list(beginnings)
-    return _with_guards(_with_leads(context, best, rows, candidates), candidates)
+    if best.cost >= COST_MIN:
+        candidates = list(beginnings)
+        return _with_guards(_with_leads(context, best, rows, candidates), candidates)
+    cost = cost_of_first(best, rows)
+    if cost >= RISKY_COST_MIN and all(map(_is_open_ended, own := _measures(best))):
+        return _with_counts(best, own, cost, _other_leads(context, own, beginnings))
+    return best
 
 
 def _with_guards(best: Node, beginnings: list[Beginning]) -> Node:
@@ -87,8 +94,7 @@ def _guarded_sides(node: Node) -> Iterator[tuple[Expression, Node]]:
 
 def _with_leads(context: PlanContext, best: Node, rows: float, beginnings: list[Beginning]) -> Node:
     own, cost = _measures(best), cost_of_first(best, rows)
-    others = [one for one in beginnings if _may_be_few(context, one.node) and not _same(_measures(one.node), own)]
-    others.sort(key=lambda one: one.node.cost)
+    others = _other_leads(context, own, beginnings)
     if cost >= COST_MIN:
         return _with_counts(best, own, cost, others)
     # `best` relies on stopping early at a LIMIT, which fails if few rows match. Counting would cost too much for so
@@ -98,6 +104,18 @@ def _with_leads(context: PlanContext, best: Node, rows: float, beginnings: list[
         if plan is not None and _measures(plan) and cost_of_first(plan, rows) < COST_MIN:
             return plan
     return best
+
+
+def _other_leads(context: PlanContext, own: list[_Measure], beginnings: Iterable[Beginning]) -> list[Beginning]:
+    """Return the inputs that may have few rows, cheapest first, except the one with the measures `own`."""
+    others = [one for one in beginnings if _may_be_few(context, one.node) and not _same(_measures(one.node), own)]
+    return sorted(others, key=lambda one: one.node.cost)
+
+
+def _is_open_ended(measure: _Measure) -> bool:
+    """Whether a measure includes a range with only one bound, which may select most of its table."""
+    accesses = (access for scan in measure for access in scan.access.arms or (scan.access,))
+    return any(not access.equal and (access.low is None) != (access.high is None) for access in accesses)
 
 
 def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
@@ -117,9 +135,36 @@ def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginni
     return nodes.Lead(columns=columns, plans=aligned, counts=tuple(counts), **steps.streaming(best))
 
 
+def counts_before_walk(context: PlanContext, sorting: Node, walk_cost: float) -> tuple[Count, ...]:
+    """Return the counts by which `sorting`, the second plan of a `nodes.Choice`, runs before the walk.
+
+    With a fraction of the estimated entries, the sort costs that fraction of its estimate, and the walk must go that
+    many times as far to fill its page.
+    """
+    if "rival_joins" in context.off:
+        return ()
+    fraction = min(math.sqrt(walk_cost / sorting.cost), 1.0)
+    estimated = _estimated_counts(context, sorting)
+    counts = (Count(one.accesses, min(int(fraction * one.most), _BEFORE_WALK_MAX), 1) for one in estimated)
+    return tuple([count for count in counts if count.most >= FEW][:RIVALS_MAX])
+
+
+def _estimated_counts(context: PlanContext, node: Node) -> list[Count]:
+    """Return the scans that a plan may begin with, each with the most entries for which its estimate holds."""
+    while isinstance(node, nodes.Sort | nodes.Project | nodes.Distinct | nodes.Aggregate):
+        node = node.input
+    if isinstance(node, nodes.Lead):
+        return list(node.counts)
+    varying = (measure for measure in _measures(node) if _varies(context, measure))
+    return [_count(measure, int(sum(scan.rows for scan in measure)), 0) for measure in varying]
+
+
 def _may_be_few(context: PlanContext, node: Node) -> bool:
-    scans = chain(*_measures(node)) if node.rows >= 2 * FEW else ()
-    return any(_has_runtime_value(scan.access) and context.estimates.is_measured(scan.table) for scan in scans)
+    return node.rows >= 2 * FEW and any(_varies(context, measure) for measure in _measures(node))
+
+
+def _varies(context: PlanContext, measure: _Measure) -> bool:
+    return any(_has_runtime_value(scan.access) and context.estimates.is_measured(scan.table) for scan in measure)
 
 
 def _count(measure: _Measure, limit: int, plan: int) -> Count:

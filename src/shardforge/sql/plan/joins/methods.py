@@ -214,9 +214,18 @@ class Step:
             left_keys=tuple(a for a, _ in pairs),
             right_keys=tuple(b for _, b in pairs),
             condition=walk.conjunction(rest),
-            left_first=self._item.waits,
+            left_first=self._starts_left(left, right),
             **common,
         )
+
+    def _starts_left(self, left: Node, right: Node) -> bool:
+        """Whether a join reads its right side only once the left has a row. An inner join keeps its smaller side."""
+        if self._item.waits:
+            return True
+        if self._kind in ("inner", "full") or 2 * left.cost > right.cost:
+            return False
+        # The right side's keys narrow a catalog table on the left.
+        return not any(isinstance(node, nodes.VirtualTableScan) for node in nodes.all_below(left))
 
     def _nested_loop(self, left: Node) -> Node:
         right = self._whole
@@ -225,7 +234,7 @@ class Step:
             cost=right.cost + left.cost + left.rows * right.rows * (costs.PASS + self._tests),
             right=right,
             condition=walk.conjunction(self._conditions),
-            left_first=self._item.waits,
+            left_first=self._starts_left(left, right),
             **self._common(left, right),
         )
 

@@ -426,7 +426,7 @@ def _arm_paths(
         parts = walk.conjuncts(arm)
         part_ids = set(map(id, parts))
         paths = [path for path in _index_paths(context, places, [*parts, *before, *plain]) if path.used & part_ids]
-        options = [[_as_arm(min(paths, key=lambda path: _rank([path])), [*before, *parts])]] if paths else []
+        options = [[_as_arm(_best_for_arm(context, paths), [*before, *parts])]] if paths else []
         nested = [at for at, part in enumerate(parts) if 1 < len(arms_of(part)) <= _ARMS_MAX][:_UNIONS_MAX]
         for at in nested if all(path.entries > _ROWS_MIN for path in paths) else ():
             around = [*before, *parts[:at], *(part for part in parts[at + 1 :] if not may_fail(part))]
@@ -435,6 +435,13 @@ def _arm_paths(
             return []
         found += min([option for option in options if option], key=_rank)
     return found
+
+
+def _best_for_arm(context: PlanContext, paths: Sequence[Path]) -> Path:
+    """Choose the path of one arm. A cheaper one with a guard is taken in the variant for which that guard is true."""
+    best, cheapest = min(paths, key=lambda path: _rank([path])), min(paths, key=Path.cost)
+    is_better = cheapest.cost() < best.cost() and context.guards.settled(cheapest.guard) is TRUE
+    return replace(cheapest, guard=TRUE) if is_better else best
 
 
 def _rank(paths: Sequence[Path]) -> tuple[bool, float]:
