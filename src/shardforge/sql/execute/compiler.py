@@ -42,7 +42,7 @@ from shardforge.sql.execute.operators.nearest import NearestRows
 from shardforge.sql.execute.operators.nearest_texts import NearestTexts
 from shardforge.sql.execute.operators.streamed_windows import StreamedWindow
 from shardforge.sql.execute.operators.ties import ByTies, Stretch
-from shardforge.sql.execute.rows import row_key_function
+from shardforge.sql.execute.rows import required_by, row_key_function
 from shardforge.sql.opclasses.base import Radius
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.joins.tenants import outer_tenant
@@ -150,7 +150,15 @@ class Compiler:
                 return MergeAppend(columns, [self.compile(inner) for inner in inputs], keys)
             case nodes.Append(columns=columns, inputs=inputs):
                 return basic.Append(columns, [self.compile(inner) for inner in inputs])
-        return self._compile_join(node)
+            case nodes.HashJoin() | nodes.NestedLoop() | nodes.IndexJoin():
+                join = self._compile_join(node)
+                join.required = required_by(node)
+                return join
+            case nodes.Aggregate(columns=columns, input=nodes.TableScan() as scan) if counting.counts_rows(node):
+                counted = self._scan(scan)
+                if counted.access.owns is None:
+                    return counting.CountRows(columns, counted)
+        return self._compile_adaptive(node)
 
     def _compile_join(self, node: Node) -> Operator:
         match node:
@@ -179,11 +187,7 @@ class Compiler:
                 left = self.compile(node.left)
                 look_ups = IndexJoin(kind, columns, left, self._scan(scan, left.layout), condition, outer_tenant(node))
                 return look_ups if node.hashed is None else self._adaptive_join(look_ups, kind, node.hashed)
-            case nodes.Aggregate(columns=columns, input=nodes.TableScan() as scan) if counting.counts_rows(node):
-                source = self._scan(scan)
-                if source.access.owns is None:
-                    return counting.CountRows(columns, source)
-        return self._compile_adaptive(node)
+        raise AssertionError(f"a join: {type(node).__name__}")
 
     def _scan(self, node: nodes.TableScan, layout: Layout | None = None) -> scans.TableScanOperator:
         scan = scans.TableScanOperator(node, layout)

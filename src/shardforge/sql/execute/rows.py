@@ -14,6 +14,7 @@ from shardforge.sql.catalog.descriptors import DATED_CTID_COLUMN, FIRST_USER_OID
 from shardforge.sql.execute.context import Row
 from shardforge.sql.execute.expressions import Function, Layout, compile_condition, compile_expression
 from shardforge.sql.execute.expressions.core import offset_of
+from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import arms_of, is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Implied
@@ -91,6 +92,33 @@ def _is_about_subqueries(part: Expression, layout: Layout) -> bool:
     return is_pure and walk.has(part, LazyColumn) and walk.references(part).isdisjoint(layout)
 
 
+def _is_about_init_plans(part: Expression) -> bool:
+    """Whether the predicate uses only the uncorrelated subqueries of its own WHERE, and has no side effects."""
+    if not walk.has(part, LazyColumn) or may_wait(part):
+        return False
+    subqueries = [node for node in walk.nodes(part) if isinstance(node, LazyColumn)]
+    return walk.references(part) == {one.ref.column for one in subqueries if one.is_parameter and one.repeatable}
+
+
+def required_by(node: nodes.Node) -> list[list[list[int]]]:
+    """Like `required_parameters`, for all conditions that each row of a plan has passed."""
+    if isinstance(node, TableScan):
+        asked = [conjunct for condition in node.access.asked for conjunct in required_parameters(condition)]
+        return asked + required_parameters(node.condition)
+    if isinstance(node, nodes.Race):
+        return required_by(node.scan)
+    if isinstance(node, nodes.Filter):
+        return required_by(node.input) + required_parameters(node.condition)
+    if isinstance(node, (nodes.Project, nodes.Apply, nodes.Sort, nodes.TieSort, nodes.Distinct)):
+        return required_by(node.input)
+    if not isinstance(node, (nodes.IndexJoin, nodes.HashJoin, nodes.NestedLoop)) or node.kind == "full":
+        return []
+    if node.kind not in ("inner", "semi"):
+        return required_by(node.left)
+    right: nodes.Node = node.scan if isinstance(node, nodes.IndexJoin) else node.right
+    return required_by(node.left) + required_by(right) + required_parameters(node.condition)
+
+
 def required_parameters(condition: Expression | None) -> list[list[list[int]]]:
     """Return the conjuncts that NULL parameters make false for every row.
 
@@ -122,22 +150,21 @@ def _strict_parameters(expression: Any) -> list[int]:
     return []
 
 
-def lacks_parameters(required: list[list[list[int]]], params: Sequence[Any]) -> bool:
-    """Whether some conjunct from `required_parameters` is false for every row with these values."""
-    return any(all(any(params[index] is None for index in arm) for arm in arms) for arms in required)
-
-
 def constant_test(condition: Expression | None, layout: Layout, *, with_subqueries: bool = False) -> Function | None:
     """Compile the part of a condition that is the same for all rows, or return None if there is no such part.
 
     Testing it once can avoid a whole scan.
     """
     tests: list[Any] = []
+    is_guarded = False  # by a conjunct that is the same for all rows, but is tested on each
     for part in walk.conjuncts(condition):
         if _is_constant(part) or (with_subqueries and _is_about_subqueries(part, layout)):
             tests.append(part)
         elif _is_about_outer_row(part, layout):  # as part of a join's condition, it must not fail without a partner
             tests.append(part if is_discreet(part) else Implied(part))
+        elif not is_guarded and walk.references(part).isdisjoint(layout):
+            is_guarded = not _is_about_init_plans(part)
+            tests += [] if is_guarded else [part]
     constant = walk.conjunction(tests)
     return None if constant is None else compile_condition(constant, {})
 

@@ -213,7 +213,14 @@ def _array(column: IndexedType) -> Terms:
         return (every if tree[0] == "&" else either)([of_query(part, depth + 1) for part in tree[1:]])
 
     contains = all_terms(terms)
-    asks = {("arraycontains", 0): contains, ("arraycontained", 1): contains, ("array_eq", 0): contains}
+
+    def contains_without_nulls(context: Any, value: Any) -> KeyQuery:
+        """No array contains NULL, although `=` treats NULL elements as equal."""
+        return either(()) if any(item is None for item in value.elements) else contains(context, value)
+
+    asks: dict[tuple[str, int], QueryBuilder] = {}
+    asks["arraycontains", 0] = asks["arraycontained", 1] = contains_without_nulls
+    asks["array_eq", 0] = contains
     for place in (0, 1):
         asks["arrayoverlap", place] = lambda _context, value: either(map(Term, terms(value)))
         asks["_int_overlap", place] = asks["arrayoverlap", place]

@@ -31,6 +31,7 @@ from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Implied, defined
 from shardforge.sql.plan.nodes import Node
+from shardforge.sql.plan.paths.array_bounds import ArrayBound
 from shardforge.sql.plan.paths.nearest_vectors import is_leakproof_distance
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.plan.paths.prefixes import PrefixBound
@@ -43,7 +44,7 @@ _LEAKPROOF: Final = frozenset(
     (
         *(tree.Const, tree.Param, tree.ColumnRef, tree.Placeholder, LazyColumn, tree.Relabel, tree.CollationKey),
         *(tree.BoolOp, tree.NullTest, tree.BooleanTest, tree.Case, tree.Coalesce, tree.MinMax),
-        *(tree.SortKey, tree.Frame, Access, Counterpart, Implied, MayHold, PrefixBound),
+        *(tree.SortKey, tree.Frame, Access, ArrayBound, Counterpart, Implied, MayHold, PrefixBound),
     )
 )
 """The expression nodes that cannot fail or have side effects, whatever their arguments."""

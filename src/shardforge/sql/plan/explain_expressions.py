@@ -14,6 +14,7 @@ from shardforge.sql.bind.tree.sqljson import JsonExpression
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Implied
+from shardforge.sql.plan.paths.array_bounds import ArrayBound
 from shardforge.sql.plan.paths.prefixes import PrefixBound
 from shardforge.sql.stored.constants import constant_text
 from shardforge.sql.stored.json_syntax import JsonSyntax
@@ -88,8 +89,8 @@ class Namer:
                 return f"(ROW({', '.join(map(self.of, lefts))}) {op} ROW({', '.join(map(self.of, rights))}))"
             case tree.DistinctTest(left=left, right=right, negated=negated):
                 return f"({self.of(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.of(right)})"
-            case PrefixBound(arg=arg):
-                return f"prefix({self.of(arg)})"
+            case PrefixBound(arg=arg) | ArrayBound(arg=arg):
+                return f"{'prefix' if isinstance(expression, PrefixBound) else 'bound'}({self.of(arg)})"
             case _ if isinstance(expression, JsonExpression) and self._shows_constants:  # it may contain a JSON path
                 return JsonSyntax(self.of, lambda oid, typmod, _domain: format_type(oid, typmod)).text(expression)
             case tree.Case():

@@ -3,6 +3,7 @@
     state = $1, with a partial index WHERE state = 'ready'    the index is usable if $1 = 'ready'
     name LIKE $1                                              a range is usable if $1 has a prefix
     $1 IS NULL OR a = $1, an *optional filter*                it is `a = $1` if $1 is not NULL, and otherwise true
+    ORDER BY CASE WHEN $1 THEN a END                          an index on `a` provides the order if $1 is true
 
 An outcome changes how many rows a scan returns, and with that every choice above the scan. So no plan is built for both
 outcomes. The planner asks `Guards` about each guard, and leaves out whatever needs one that is not known to be true.
@@ -154,6 +155,31 @@ def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
         return walk.transformed(replace(node, condition=rest or TRUE), change)
 
     return walk.transformed(relation, change) if changed else relation
+
+
+def with_decided_orders(relation: Relation, guards: Guards) -> Relation:
+    """Replace each CASE in an ORDER BY by the branch that the parameters choose, if that is known."""
+    changed: dict[int, Expression] = {}
+    for node in walk.nodes(relation):
+        if type(node) is tree.Sort and type(node.input) is tree.Project:
+            for column, value in node.input.outputs:
+                is_key = type(value) is tree.Case and column in walk.references(node.keys)
+                if is_key and (chosen := _chosen(value, guards)) is not value:
+                    changed[id(value)] = chosen
+    return walk.replaced(relation, changed) if changed else relation
+
+
+def _chosen(value: Expression, guards: Guards) -> Expression:
+    """Return the branch of a CASE that is known to be taken, or the same object."""
+    if not isinstance(value, tree.Case) or value.subject is not None or not walk.references(value):
+        return value
+    if not all(guards.is_early(when) for when, _ in value.whens):
+        return value
+    tests = [_reduced(when, guards) for when, _ in value.whens]  # opens all guards, so that one variant suffices
+    for test, (_, then) in zip(tests, value.whens, strict=True):
+        if test is not FALSE:
+            return _chosen(then, guards) if test is TRUE else value
+    return tree.Const(None, value.type, value.typmod) if value.otherwise is None else _chosen(value.otherwise, guards)
 
 
 def _is_junction(condition: Expression) -> bool:

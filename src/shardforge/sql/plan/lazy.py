@@ -47,6 +47,8 @@ class LazyColumn:
     """Whether the subquery occurs in several expressions of a row. It still runs only once per row."""
     args: tuple[Expression, ...] = ()
     """The values for the `arguments` of a `Parameter`, if no single row below holds all that the subquery needs."""
+    is_parameter: bool = False
+    """Whether it is an uncorrelated subquery of a WHERE, which may run before any row is read."""
 
 
 def is_delicate(value: Any) -> bool:

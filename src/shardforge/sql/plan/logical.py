@@ -321,6 +321,24 @@ def is_null_with(expression: Expression, columns: set[ColumnId]) -> bool:
     return False
 
 
+def is_always_null(expression: Expression) -> bool:
+    """Whether a constant NULL makes an expression NULL for all rows and parameters."""
+    match expression:
+        case tree.Const(value=value):
+            return value is None
+        case tree.Call(strict=True, args=args, retset=False) | tree.CollatedCall(strict=True, args=args):
+            return any(map(is_always_null, args))
+        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
+            return is_always_null(arg)
+        case tree.ArrayCast(arg=arg) | tree.BoolOp(op="not", args=(arg,)):
+            return is_always_null(arg)
+        case tree.ScalarArrayOp(proc=proc, array=tree.ArrayExpr(elements=elements, nested=False)) if elements:
+            return _is_strict(proc) and all(map(is_always_null, elements))
+        case tree.ScalarArrayOp(array=array):
+            return is_always_null(array)
+    return False
+
+
 @tree_node
 class Given:
     """Rows that the statement has already produced, such as the input of RETURNING."""

@@ -46,7 +46,7 @@ class AdaptiveJoin(Operator):
         self.look_ups.announce_to(expectant)
 
     def open(self, run: Run) -> Cursor:
-        return _Adapting(self, run)
+        return Listed([]) if self.lacks_parameters(run) else _Adapting(self, run)
 
 
 class _FirstRows(Cursor):

@@ -17,6 +17,7 @@ COALESCE, AND and OR evaluate only the arguments that they need.
 
 from shardforge.sql.execute.expressions import (
     array_assignment,
+    bounds,
     calls,
     collation,
     counterpart,
@@ -24,7 +25,6 @@ from shardforge.sql.execute.expressions import (
     logic,
     membership,
     partitions,
-    prefixes,
     row_facts,
     sqljson,
     stored,
@@ -44,6 +44,7 @@ __all__ = [
     "Function",
     "Layout",
     "array_assignment",
+    "bounds",
     "calls",
     "collation",
     "compile_condition",
@@ -55,7 +56,6 @@ __all__ = [
     "logic",
     "membership",
     "partitions",
-    "prefixes",
     "row_facts",
     "shapes",
     "sqljson",

@@ -69,6 +69,13 @@ class Operator(ABC):
         """How strongly this operator's rows can narrow a catalog scan that they join: 0, or one of the grades above."""
         self.has_effects = False
         """Whether its own processing of a row has side effects (`bind/effects.py`)."""
+        self.required: list[list[list[int]]] = []
+        """For a scan or a join, the conditions that NULL parameters make false (`required_parameters`)."""
+
+    def lacks_parameters(self, run: Run) -> bool:
+        """Whether NULL parameters leave this execution without rows, so that it need read nothing."""
+        required, params = self.required, run.params
+        return bool(required) and any(all(any(params[at] is None for at in arm) for arm in arms) for arms in required)
 
     def narrows(self, column: ColumnId) -> bool:
         """Whether `narrow` is supported for this column."""

@@ -18,7 +18,7 @@ from shardforge.sql.bind.effects import has_effects
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.access import Guesses
 from shardforge.sql.execute.context import BATCH_ROWS, Row, Run
-from shardforge.sql.execute.cursors import BatchLimiter, Cursor, Pace
+from shardforge.sql.execute.cursors import BatchLimiter, Cursor, Listed, Pace
 from shardforge.sql.execute.expressions import compile_condition, layout_of
 from shardforge.sql.execute.operators.basic import Expectant, Operator, goal_of_left
 from shardforge.sql.execute.operators.scans import TableScanOperator
@@ -60,7 +60,7 @@ class IndexJoin(Operator):
             left.announce_to(self.ahead.expect)
 
     def open(self, run: Run) -> Cursor:
-        return self.open_over(self.left.open(run), run)
+        return Listed([]) if self.lacks_parameters(run) else self.open_over(self.left.open(run), run)
 
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:
         """Open the join over these left rows. It takes ownership of their cursor."""

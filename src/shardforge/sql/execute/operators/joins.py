@@ -123,7 +123,7 @@ class _Join(Operator):
         return self._left.first_scan()
 
     def open(self, run: Run) -> Cursor:
-        return self.open_over(self._left.open(run), run)
+        return Listed([]) if self.lacks_parameters(run) else self.open_over(self._left.open(run), run)
 
     @abstractmethod
     def open_over(self, lefts: Cursor, run: Run) -> Cursor:

@@ -27,7 +27,7 @@ from shardforge.sql.execute.remote_filter.making import RemoteFilterMaker
 from shardforge.sql.execute.remote_filter.terms import Owner
 from shardforge.sql.execute.row_finder import RowHints
 from shardforge.sql.execute.row_reader import RowReader
-from shardforge.sql.execute.rows import RowsFunction, constant_test, lacks_parameters, may_wait, required_parameters
+from shardforge.sql.execute.rows import RowsFunction, constant_test, may_wait, required_parameters
 from shardforge.sql.execute.scan_condition import ScanCondition
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.txn.coordinator import RemoteFilter
@@ -51,7 +51,7 @@ class TableScanOperator(Operator):
         """Whether decoding its rows or evaluating its condition can wait."""
         self.has_effects = self.may_wait and has_effects(node.condition)
         self._constant = constant_test(node.condition, self.layout)
-        self._required = [] if node.access.point else required_parameters(node.condition)
+        self.required = [] if node.access.point else required_parameters(node.condition)
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
         self._maker = self._remote_filter_maker()
@@ -171,7 +171,7 @@ class TableScanOperator(Operator):
         """Open a cursor over the pairs of a new execution, or return None if no row can match."""
         if self._constant is not None and not self._constant((), run):
             return None
-        if self._required and lacks_parameters(self._required, run.params):
+        if self.lacks_parameters(run):
             return None
         ready = self.read_ahead(run, goal)
         if ready is not None:

@@ -16,6 +16,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.keyspace import Beginning
+from shardforge.sql.functions.regex.outline import without_groups
 from shardforge.sql.functions.regex.translate import compile_regex
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.weights import weights
@@ -41,8 +42,8 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
         return pattern[:_PREFIX_MAX]
     if syntax == "like":
         literal = _LITERAL.match(pattern, 0, _PREFIX_MAX)
-    elif "|" not in pattern and (start := _REGEX_START.match(pattern)) and _is_valid(pattern):
-        literal = _REGEX_LITERAL.match(pattern, start.end(), _PREFIX_MAX)
+    elif "|" not in (plain := without_groups(pattern)) and (start := _REGEX_START.match(plain)) and _is_valid(pattern):
+        literal = _REGEX_LITERAL.match(plain, start.end(), _PREFIX_MAX)
     else:
         return ""
     assert literal is not None, "the empty text matches"

@@ -7,6 +7,7 @@ matches the terms to each index's columns. Conditions and their terms:
     a = 1, a < 1, a IN (1, 2), a IS NULL, flag, NOT flag      unchanged
     a = 1 OR a = 2                                            a IN (1, 2)
     a < 1 OR (a = 2 AND b < 3)                                a <= GREATEST(1, 2), and the condition is rechecked
+    a < ANY ($1)                                              a <= the greatest element, and the condition is rechecked
     (a, b) < (1, 2)                                           a bound over two columns
     a LIKE 'abc%', a ~ '^abc'                                 a >= 'abc' AND a < 'abd'
 
@@ -42,8 +43,9 @@ from shardforge.sql.plan.comparisons import (
     without_relabel,
 )
 from shardforge.sql.plan.counterpart import counterpart
-from shardforge.sql.plan.lazy import leaves
+from shardforge.sql.plan.lazy import is_delicate, leaves
 from shardforge.sql.plan.logical import is_computed
+from shardforge.sql.plan.paths.array_bounds import ArrayBound
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.table_forms import space_of
@@ -76,6 +78,8 @@ class Term:
     """The term holds only in executions in which this is true."""
     order: str = ""
     """The collation in which a bound holds."""
+    also: tuple[Expression, ...] = ()
+    """The conditions besides `condition` that the value combines (`tightest`)."""
 
     def fits(self, order: str) -> bool:
         """Whether keys in the recorded collation `order` can be used for the term."""
@@ -199,6 +203,27 @@ def terms_of(places: KeyColumns, conditions: Sequence[Expression]) -> list[Term]
     return sorted(found, key=lambda term: (not term.exact, term.many))
 
 
+def tightest(bounds: Sequence[Term]) -> Term | None:
+    """Return the bound to use among those on one side of a place, in the order of `terms_of`.
+
+    Parameters decide which of `a > $1 AND a > $2` is the tighter, so these become `a >= GREATEST($1, $2)`.
+    """
+    if len(bounds) < 2 or not _is_plain_bound(first := bounds[0]):
+        return bounds[0] if bounds else None
+    others = [term for term in bounds if _is_plain_bound(term) and term.order == first.order]
+    others = [term for term in others if term.value != first.value]
+    if not others:
+        return first
+    values = first.value, *(term.value for term in others)
+    value = tree.MinMax(first.strategy > EQUAL, values, first.value.type, order=first.order)
+    return replace(first, value=value, exact=False, also=tuple(term.condition for term in others))
+
+
+def _is_plain_bound(term: Term) -> bool:
+    """GREATEST ignores NULL, so an outer row's NULL must remain the bound by itself, which selects nothing."""
+    return term.exact and not walk.references(term.value) and not is_delicate(term.value)
+
+
 def column_terms(scan: tree.Scan, conditions: Sequence[Expression]) -> list[Term]:
     """The terms that compare a column with a value in every execution."""
     terms = terms_of(KeyColumns(scan), conditions)
@@ -280,13 +305,19 @@ def _from_comparison(places: KeyColumns, comparison: Comparison, condition: Expr
 
 
 def _from_list(places: KeyColumns, condition: tree.ScalarArrayOp) -> Iterator[Term]:
-    place, array = places.keyed(condition.left), condition.array
-    if place is None or not condition.use_or or strategy_of(condition.proc) != EQUAL:
+    place, array, strategy = places.keyed(condition.left), condition.array, strategy_of(condition.proc)
+    if place is None or not condition.use_or or strategy is None:
         return
     if not places.is_known(array) or not is_array(array.type):
         return
     element_type = type_by_oid(array.type).element
-    if place.type == condition.left.type and are_mixed(place.type, element_type) and is_later(place.type, element_type):
+    if strategy != EQUAL:
+        if same_key(place.type, element_type):
+            widest = cast("Expression", ArrayBound(array, strategy < EQUAL, element_type))
+            yield Term(place.number, LESS_EQUAL if strategy < EQUAL else GREATER_EQUAL, widest, condition, exact=False)
+    elif (
+        place.type == condition.left.type and are_mixed(place.type, element_type) and is_later(place.type, element_type)
+    ):
         yield Term(place.number, EQUAL, counterpart(array, place.type, "same"), condition, many=True)
     elif same_key(place.type, element_type):
         yield Term(place.number, EQUAL, array, condition, many=True)
@@ -375,6 +406,8 @@ def _from_pattern(places: KeyColumns, condition: tree.Call) -> Iterator[Term]:
         bounds = prefix_bounds(condition, weighed=bool(order))
         if bounds is not None:
             low, high = bounds
-            guard = None if isinstance(condition.args[1], tree.Const) else tree.NullTest(high, negated=True)
+            # A NULL pattern matches nothing, and its NULL bounds select nothing.
+            tests = tree.NullTest(high, negated=True), tree.NullTest(condition.args[1], negated=False)
+            guard = None if isinstance(condition.args[1], tree.Const) else tree.BoolOp("or", tests)
             term = Term(place.number, GREATER_EQUAL, low, condition, exact=False, guard=guard, order=order)
             yield from (term, replace(term, strategy=LESS_EQUAL, value=high))

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
-from shardforge.sql.plan.guards import Guards, without_decided_arms
+from shardforge.sql.plan.guards import Guards, with_decided_orders, without_decided_arms
 from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
 from shardforge.sql.plan.rules.common_arms import factor_or
@@ -117,6 +117,11 @@ RULES: Final = (
     ),
     _SIMPLIFY,  # again, because pushdown has substituted view expressions into the conditions
     _OPTIONAL_FILTERS,
+    Rule(
+        "optional_orders",
+        "Resolves a CASE in ORDER BY that the parameters decide, so that an index can provide the order.",
+        lambda relation, scope: with_decided_orders(relation, scope.guards),
+    ),
     Rule(
         "lift_projections",
         "Pulls the select lists of views and subqueries above joins, so that all tables take part in one join order.",

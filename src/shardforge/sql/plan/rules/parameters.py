@@ -78,7 +78,8 @@ def _with_lazy_refs(condition: tree.Expression, subqueries: dict[ColumnId, tree.
     def change(node: Any) -> Any:
         ref = node.ref if isinstance(node, LazyColumn) else node
         if isinstance(ref, tree.ColumnRef) and ref.column in subqueries:
-            return LazyColumn(ref, ref.type, ref.typmod, repeatable=is_repeatable(subqueries[ref.column]))
+            repeatable = is_repeatable(subqueries[ref.column])
+            return LazyColumn(ref, ref.type, ref.typmod, repeatable=repeatable, is_parameter=True)
         return None
 
     return walk.transformed(condition, change) if subqueries else condition

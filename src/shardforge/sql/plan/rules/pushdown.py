@@ -3,6 +3,7 @@
 - A volatile condition is not moved.
 - An outer join becomes an inner join if a filter or a join above rejects its NULL-extended rows.
 - Right joins become left joins.
+- A comparison of the USING column of a full join moves to both sides.
 - A condition that can distinguish equal values, as `n::text = '1.0'` distinguishes 1.0 from 1.00, stays above any node
   that groups them. Below, it would remove only some rows of a group.
 - A condition moves below a window or DISTINCT ON only if it removes whole partitions.
@@ -11,7 +12,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -20,7 +21,15 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import CHANGES, summary
 from shardforge.sql.bind.equality import same
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import distinguishes_equals, is_discreet, is_leakproof
+from shardforge.sql.pgdata import EQUAL
+from shardforge.sql.plan.comparisons import (
+    as_comparison,
+    distinguishes_equals,
+    is_discreet,
+    is_leakproof,
+    same_key,
+    without_relabel,
+)
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import (
     RANKS,
@@ -260,8 +269,7 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
         return with_conditions(_inner(push, join, varying, left_columns, right_columns), fixed)
     to_left, staying = _split(conditions, lambda used: not used & right_columns and bool(used))
     if kind == "full":
-        to_left, staying = [], conditions
-        to_right: Conditions = []
+        to_left, to_right, staying = _split_at_full_join(join, conditions, left_columns, right_columns)
         at_join = on_conditions
     else:
         to_right, at_join = _split(on_conditions, lambda used: not used & left_columns)
@@ -284,6 +292,57 @@ def _join(push: Push, join: tree.Join, conditions: Conditions) -> Relation:
         condition=walk.conjunction(at_join),
     )
     return with_conditions(joined, staying)
+
+
+def _split_at_full_join(
+    join: tree.Join, conditions: Conditions, left: set[ColumnId], right: set[ColumnId]
+) -> tuple[Conditions, Conditions, Conditions]:
+    """Split conditions into those for the left side, those for the right side, and those that stay above.
+
+    If the join requires `a = b`, then `coalesce(a, b)` is `a` in each row that comes from a left row, and `b` in each
+    that comes from a right row. A condition on that value alone removes a row together with all its partners.
+    """
+    to_left: Conditions = []
+    to_right: Conditions = []
+    for one, other in () if join.lateral else _identical_columns(join.condition, left, right):
+        staying: Conditions = []
+        for condition in conditions:
+            pair = {one.column, other.column}
+            ours, theirs = _with_merged(condition, pair, one), _with_merged(condition, pair, other)
+            used = walk.references(ours) & (left | right), walk.references(theirs) & (left | right)
+            if used == ({one.column}, {other.column}) and is_discreet(ours):
+                to_left.append(ours)
+                to_right.append(theirs)
+            else:
+                staying.append(condition)
+        conditions = staying
+    return to_left, to_right, conditions
+
+
+def _identical_columns(
+    condition: Expression | None, left: set[ColumnId], right: set[ColumnId]
+) -> Iterator[tuple[tree.ColumnRef, tree.ColumnRef]]:
+    """Yield the pairs of a left and a right column whose values a condition requires to be indistinguishable."""
+    for comparison in map(as_comparison, walk.conjuncts(condition)):
+        for strategy, ours, theirs in () if comparison is None else (comparison, comparison.flipped()):
+            one, other = without_relabel(ours), without_relabel(theirs)
+            if not (strategy == EQUAL and isinstance(one, tree.ColumnRef) and isinstance(other, tree.ColumnRef)):
+                continue
+            is_alike = (one.type, one.typmod) == (other.type, other.typmod) and same_key(one.type, ours.type)
+            is_joining = one.column in left and other.column in right
+            if is_alike and is_joining and not distinguishes_equals(one, (one.column,)):
+                yield one, other
+
+
+def _with_merged(condition: Expression, pair: set[ColumnId], value: tree.ColumnRef) -> Expression:
+    """Replace the COALESCE of two columns by `value`."""
+
+    def change(node: Any) -> Any:
+        is_plain = isinstance(node, tree.Coalesce) and all(isinstance(arg, tree.ColumnRef) for arg in node.args)
+        return value if is_plain and walk.references(node) == pair else None
+
+    rewritten: Expression = walk.rewrite(condition, change)
+    return rewritten
 
 
 def _inner(push: Push, join: tree.Join, conditions: Conditions, left: set[ColumnId], right: set[ColumnId]) -> Relation:

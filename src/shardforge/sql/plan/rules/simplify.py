@@ -1,6 +1,7 @@
 """Simplifies the COALESCE, CASE and boolean tests that prevent an index from being used for a comparison.
 
     (a = 1) = true, (a = 1) IS TRUE, NOT (a <> 1)   ->   a = 1
+    a = NULL, a IN (NULL), a = ANY (NULL)           ->   NULL
     a = coalesce(7, a)                              ->   a = 7
     a = coalesce($1, a)                             ->   a IS NOT NULL AND ($1 IS NULL OR a = $1)
     CASE WHEN $1 THEN a = 1 ELSE b = 2 END          ->   ($1 IS NOT TRUE OR a = 1) AND ($1 OR b = 2)
@@ -34,13 +35,14 @@ from shardforge.sql.pgdata import GREATER, LESS
 from shardforge.sql.plan.comparisons import arms_of, as_comparison, is_discreet, without_key, without_relabel
 from shardforge.sql.plan.constants import constant_of
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Relation, is_computed, is_repeatable, rejects_null
+from shardforge.sql.plan.logical import Relation, is_always_null, is_computed, is_repeatable, rejects_null
 from shardforge.sql.plan.paths.indexed import stored, texts_of
 from shardforge.sql.plan.rules.common_arms import factored
 from shardforge.sql.plan.rules.negation import may_narrow, negated
 from shardforge.sql.types import oids
 
 _TRUE: Final = tree.Const(True, oids.BOOL)
+_NULL: Final = tree.Const(None, oids.BOOL)
 _BOOLEQ: Final = 60
 _BOOLNE: Final = 84
 _ARMS_MAX: Final = 16
@@ -89,6 +91,8 @@ def _may_block_index(node: Any) -> bool:
     kind = type(node)
     if kind is tree.Call:
         return node.proc in (_BOOLEQ, _BOOLNE)
+    if kind is tree.Const:
+        return node.value is None
     return kind in _INDEX_BLOCKING_NODES or (kind is tree.BoolOp and node.op == "not")
 
 
@@ -113,6 +117,8 @@ def _simplified(condition: Expression, indexed: _Indexed) -> Expression:
 def _simplify_static(condition: Expression) -> Expression:
     """Apply the simplifications that hold for all parameter values. Returns the same object if there are none."""
     yield_point()
+    if type(condition) is not tree.Const and is_always_null(condition) and not walk.is_volatile(condition):
+        return _NULL
     match condition:
         case tree.BoolOp(op="not", args=(arg,)):
             opposite = negated(_without_boolean(arg))

@@ -6,6 +6,8 @@ An `Apply` is a node that runs a subquery for each input row, and adds its value
     WHERE NOT EXISTS (...)                                    ->  anti join
     WHERE a IN (SELECT b ...)                                 ->  semi join on a = b (in a condition, NULL is false)
     WHERE (a, b) IN (SELECT c, d ...)                         ->  semi join on a = c AND b = d
+    WHERE (a, b) < (SELECT c, d ...)                          ->  a comparison with the fields of one value
+    JOIN r ON r.a = (SELECT ... left side ...)                ->  Apply on the left side, so that it is a join key
     FULL JOIN ... ON (SELECT ... both sides ...)              ->  Parameter above the join, called with each pair
     anything else                                             ->  Apply below the node, referenced as a column
 
@@ -27,7 +29,7 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.effects import observable, sees
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.pgdata import EQUAL
-from shardforge.sql.plan.comparisons import as_comparison
+from shardforge.sql.plan.comparisons import as_comparison, is_discreet
 from shardforge.sql.plan.correlation import lifted_from, pulled_up_conditions
 from shardforge.sql.plan.lazy import UNTOLD, Guards, LazyColumn, is_delicate, leaves
 from shardforge.sql.plan.logical import (
@@ -46,6 +48,7 @@ from shardforge.sql.plan.logical import (
     with_conditions,
     with_inputs,
 )
+from shardforge.sql.types import oids
 
 
 def subqueries_as_joins(relation: Relation, ids: ColumnIds, *, nested: bool) -> Relation:
@@ -186,7 +189,7 @@ class _Extraction:
         nested, plain = walk.partition(walk.conjuncts(join.condition), lambda part: walk.has(part, tree.Subquery))
         if not nested:
             return replace(join, left=left, right=right)
-        if join.kind in ("inner", "cross"):
+        if join.kind in ("inner", "cross") and not (self._joins and _is_only_join_key(join, left, right)):
             joined = replace(join, kind="inner", left=left, right=right, condition=walk.conjunction(plain))
             return self._filter(joined, nested)
         before = columns_of(left) + columns_of(right)
@@ -256,7 +259,7 @@ class _Extraction:
         result: Relation = inner
         if rest:
             result = tree.Filter(result, _all(rest))
-        for condition in later:
+        for condition in map(self._by_fields, later):
             joined = self._semi_join(result, condition) if self._joins else None
             if joined is not None:
                 result = joined
@@ -266,6 +269,26 @@ class _Extraction:
         if len(columns_of(result)) == len(columns):
             return result
         return tree.Project(result, tuple((column, tree.ColumnRef(column, 0)) for column in columns))
+
+    def _by_fields(self, condition: Expression) -> Expression:
+        """Move the test of an uncorrelated row subquery out of it, so that an index can use the values.
+
+        Without a row, all fields are NULL, and so is their comparison.
+        """
+        if not (self._joins and isinstance(condition, tree.Subquery) and condition.kind == "row"):
+            return condition
+        query, test = condition.query, condition.test
+        if test is None or condition.outer or walk.has(test, tree.Subquery):
+            return condition
+        if not is_discreet(test) or not is_repeatable(condition):
+            return condition
+        column, outputs = self._ids.take(), query.outputs
+        fields = tuple(tree.ColumnRef(one.column, one.type, one.typmod) for one in outputs)
+        packed = tree.Project(query.root, ((column, tree.RowExpr(fields, tuple(one.name for one in outputs))),))
+        row = tree.Subquery("scalar", tree.Query(packed, (tree.OutputColumn(column, "row", oids.RECORD),)), oids.RECORD)
+        return substitute(
+            test, {one.column: tree.FieldSelect(row, at, one.type, one.typmod) for at, one in enumerate(outputs)}
+        )
 
     def _semi_join(self, left: Relation, condition: Expression) -> Relation | None:
         kind = "semi"
@@ -385,6 +408,25 @@ def _all(parts: list[Expression]) -> Expression:
     condition = walk.conjunction(parts)
     assert condition is not None, "there is a condition"
     return condition
+
+
+def _is_only_join_key(join: tree.Join, left: Relation, right: Relation) -> bool:
+    """Whether a join has only `column = (SELECT ...)` to link its sides, where the subquery refers to the other side.
+
+    Above the join, that subquery would be tested on every pair of rows.
+    """
+    sides = set(columns_of(left)), set(columns_of(right))
+    parts = walk.conjuncts(join.condition)
+    linking = [part for part in parts if walk.has(part, tree.Subquery) or all(walk.references(part) & s for s in sides)]
+    comparison = as_comparison(linking[0]) if len(linking) == 1 and not join.lateral else None
+    if comparison is None or comparison.strategy != EQUAL or not is_repeatable(join.condition):
+        return False
+    for _, column, value in comparison, comparison.flipped():
+        if not walk.has(column, tree.Subquery) and (own := walk.references(column)):
+            for ours, theirs in sides, sides[::-1]:
+                if own <= ours and _outer_columns(value) & theirs and ours.isdisjoint(walk.references(value)):
+                    return True
+    return False
 
 
 def _references_both(condition: Expression, left: Relation, right: Relation) -> bool:
