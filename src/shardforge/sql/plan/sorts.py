@@ -265,6 +265,9 @@ def _min_cost(node: Node) -> float:
             | nodes.Project(input=inner)
             | nodes.Filter(input=inner)
             | nodes.Distinct(input=inner)
+            | nodes.Aggregate(input=inner)
+            | nodes.Apply(input=inner)
+            | nodes.NestedLoop(left=inner, lateral=(_, *_))
             | nodes.Sort(input=inner)
         ):
             return _min_cost(inner)

@@ -69,6 +69,12 @@ QUERIES = {
         3000,
     ),
     "a page of nested EXISTS that most rows pass": (IN_STOCK, 0, 4),
+    "the same beside a lateral join": (
+        f"""SELECT id, name FROM product p LEFT JOIN LATERAL (SELECT name FROM brand WHERE id = p.brand LIMIT 5) b
+        ON true WHERE {IN_STOCK.partition(" WHERE ")[2]}""",
+        0,
+        4,
+    ),
 }
 
 
