@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import product
+from operator import attrgetter
 from typing import Any
 
 from shardforge.ids import Bounds
@@ -26,6 +27,7 @@ from shardforge.sql.opclasses.queries import united
 from shardforge.sql.plan.accesses import CTID, Access, Bound, Match
 from shardforge.sql.plan.joins.tenants import avoidable_index
 from shardforge.sql.plan.table_forms import space_of
+from shardforge.sql.types.collation.values import comparable
 from shardforge.txn.remote_filter import filter_of_owner
 
 type Pair = tuple[bytes, bytes]
@@ -54,8 +56,8 @@ class AccessReader:
         self.used = table.id if access.whole else shown_index(table.indexes, access.index).id
         """The id of the table or index under which `usage` counts these scans."""
         self._matches = [self._match(match, layout) for match in access.equal]
-        self._low = self._bound(access.low, layout)
-        self._high = self._bound(access.high, layout)
+        self._low = self._bound(access.low, layout, is_low=True)
+        self._high = self._bound(access.high, layout, is_low=False)
         self._shard = None if access.shard is None else [compile_expression(value, layout) for value in access.shard]
         is_by_ctid = bool(access.region) and access.region[0].column == CTID
         self._ctids = CtidSpans(table, access.index, access.region[0], layout) if is_by_ctid else None
@@ -94,10 +96,17 @@ class AccessReader:
         return lambda row, ctx: _distinct(function(row, ctx))
 
     @staticmethod
-    def _bound(bound: Bound | None, layout: Layout) -> Function | None:
+    def _bound(bound: Bound | None, layout: Layout, *, is_low: bool) -> Function | None:
         if bound is None:
             return None
         function, inclusive = compile_expression(bound.expression, layout), bound.inclusive
+        if bound.others:
+            ends = [
+                (function, inclusive),
+                *[(compile_expression(value, layout), closed) for value, closed in bound.others],
+            ]
+            key = comparable(bound.order, bound.expression.type)
+            return lambda row, ctx: _tightest(ends, key, row, ctx, is_low=is_low)
         if not bound.more:
             return lambda row, ctx: Limit(function(row, ctx), inclusive)
         more = [compile_expression(value, layout) for value in bound.more]
@@ -216,6 +225,16 @@ class AccessReader:
 
 def _distinct(array: Any) -> tuple[Any, ...]:
     return () if array is None else tuple(dict.fromkeys(array.elements))
+
+
+def _tightest(ends: list[tuple[Function, bool]], key: Any, row: Any, ctx: Any, *, is_low: bool) -> Limit:
+    """Evaluate several bounds on one end of a range, and return the one that admits the fewest values."""
+    limits = [Limit(function(row, ctx), inclusive) for function, inclusive in ends]
+    if _has_null([limit.value for limit in limits]):
+        return Limit(None, inclusive=False)
+    limits.sort(key=attrgetter("inclusive"))  # of equal values the first is picked, which must be an exclusive one
+    keys: list[Any] = [limit.value if key is None else key(limit.value) for limit in limits]
+    return limits[keys.index(max(keys) if is_low else min(keys))]
 
 
 def _before_null(functions: list[Function], row: Any, ctx: Any) -> tuple[Any, ...]:

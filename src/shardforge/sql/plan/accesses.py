@@ -35,6 +35,10 @@ class Bound(NamedTuple):
     inclusive: bool
     more: tuple[Expression, ...] = ()
     """The values of the following columns, for a row comparison."""
+    others: tuple[tuple[Expression, bool], ...] = ()
+    """Further bounds on the same end, each as (expression, inclusive). An execution reads from the tightest of all."""
+    order: str = ""
+    """The collation in which they are compared."""
 
 
 class Search(NamedTuple):

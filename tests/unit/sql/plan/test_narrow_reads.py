@@ -12,7 +12,7 @@ from shardforge.errors import QueryError
 from shardforge.sql.functions.regex.outline import without_groups
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
-from tests.inprocess import run, run_script
+from tests.inprocess import answer, run, run_script
 
 ROWS = 1500
 FEW = 100
@@ -25,7 +25,9 @@ session = session_after(
     f"""INSERT INTO post SELECT n, n / 3, n * 7 % 1501, n % 5, 'p' || lpad(n::text, 4, '0'), left(md5(n::text), 8),
         ARRAY[n] FROM generate_series(1, {ROWS}) n""",
     f"INSERT INTO reply SELECT n, n / 2, 's' || n % 3 FROM generate_series(1, {ROWS}) n",
-    *(f"CREATE INDEX ON post {on}" for on in ("(author)", "(score)", "(slug)", "USING gin (tags)")),
+    "ALTER TABLE post ADD flags int DEFAULT 0",
+    "UPDATE post SET flags = 1 WHERE id = 9",
+    *(f"CREATE INDEX ON post {on}" for on in ("(author)", "(score)", "(slug)", "(flags)", "USING gin (tags)")),
     "CREATE INDEX ON post USING gin (title gin_trgm_ops)",
     "CREATE INDEX ON reply (post)",
     "ANALYZE",
@@ -57,6 +59,13 @@ CASES: dict[str, list[tuple[str, tuple, list[int]]]] = {
         ("SELECT id FROM post WHERE id <= $1 AND id < $2 AND id <= $3 ORDER BY id", (ROWS, 3, 3), [1, 2]),
         ("SELECT id FROM post WHERE id >= $1 AND id > $2", (1, None), []),
         ("SELECT id FROM post WHERE slug > $1 AND slug >= $2", ("a", "p1500"), [ROWS]),
+    ],
+    "bounds at a common value": [
+        ("SELECT id FROM post WHERE flags > 0 AND flags > $1", (-1,), [9]),
+        ("SELECT id FROM post WHERE flags > 0 AND flags >= $1", (0,), [9]),
+        ("SELECT id FROM post WHERE flags >= $1 AND flags > $2", (0, 0), [9]),
+        ("SELECT id FROM post WHERE flags > $1 AND flags >= $2", (0, 1), [9]),
+        ("SELECT id FROM post WHERE flags <= $1 AND flags < $2", (0, 0), []),
     ],
     "bounds from arrays": [
         ("SELECT id FROM post WHERE id < ANY ($1::text::int8[]) ORDER BY id", ("{2,NULL,4}",), [1, 2, 3]),
@@ -149,6 +158,11 @@ async def test_a_row_subquery_with_several_rows_still_fails(session: Session) ->
     with pytest.raises(QueryError) as raised:
         await run(session, "SELECT id FROM post WHERE (score, id) < (SELECT score, id FROM post WHERE id < 3)")
     assert raised.value.sqlstate == "21000"
+
+
+async def test_an_invalid_regex_fails_although_no_row_has_its_trigrams(session: Session) -> None:
+    for regex in "zzzz(a**)*", "zzzz(a){300}", "zzzza{3,2}":
+        assert await answer(session, f"SELECT id FROM post WHERE title ~ '{regex}'") == "2201B", regex
 
 
 def test_a_regex_without_its_groups_matches_at_least_the_same_texts() -> None:

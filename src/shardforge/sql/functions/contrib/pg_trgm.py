@@ -31,6 +31,7 @@ from shardforge.scheduler.chunks import frozen
 from shardforge.scheduler.yielding import ROWS, each, yield_point
 from shardforge.sql.functions.context import EvalContext
 from shardforge.sql.functions.regex.outline import without_groups
+from shardforge.sql.functions.regex.translate import is_valid
 from shardforge.sql.functions.registry import implements
 from shardforge.sql.types.floats import single
 from shardforge.sql.types.values import Array
@@ -118,10 +119,10 @@ def fixed_words(pattern: str, *, former: bool) -> Iterator[tuple[str, bool, bool
 def like_patterns(regex: str, *, any_case: bool) -> list[str] | None:
     """Convert a regular expression to LIKE patterns such that every match satisfies at least one of them.
 
-    Returns None if the expression uses options, lookaround or other rare syntax. With `any_case` the patterns are
-    meant for ILIKE, which folds non-ASCII letters differently, so those letters become wildcards.
+    Returns None if the expression is invalid, or uses options, lookaround or other rare syntax. With `any_case` the
+    patterns are meant for ILIKE, which folds non-ASCII letters differently, so those letters become wildcards.
     """
-    if len(regex) > sliced.SMALL:
+    if len(regex) > sliced.SMALL or not is_valid(regex):
         return None
     regex, patterns = without_groups(regex), []
     parts, at = ["%"], 0

@@ -20,7 +20,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache, partial
 
-from shardforge.errors import unsupported
+from shardforge.errors import QueryError, unsupported
 from shardforge.sql.functions.regex.engines import (
     Backtracking,
     Found,
@@ -167,6 +167,18 @@ def compile_regex(source: str, options: str = "") -> Regex:
         return Regex(source, options)
     except RecursionError:
         raise invalid("regular expression is too complex") from None
+
+
+def is_valid(regex: str) -> bool:
+    """Whether a regex compiles.
+
+    An invalid regex must not narrow a scan. If the scan found no row, the regex's error would never be raised.
+    """
+    try:
+        compile_regex(regex)
+    except QueryError:
+        return False
+    return True
 
 
 def for_re2(source: str, options: str) -> str | None:

@@ -34,7 +34,7 @@ from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional, guard_for, joined
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.searches import ctid_index, ctid_searches, searches_of
-from shardforge.sql.plan.paths.terms import KeyColumns, Term, guard_before, may_fail, terms_of, tightest
+from shardforge.sql.plan.paths.terms import KeyColumns, Term, combined, guard_before, may_fail, terms_of
 from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types.collation.orders import recorded
 
@@ -309,7 +309,7 @@ class _IndexPaths:
         shard_nulls = sum(term.null for term in shard or ())
         point = complete and index.unique and not shard_nulls and not any(term.null for term in equal)
         taken = [*equal, *(term for term in (low, high) if term is not None), *(shard or ())]
-        taken += [replace(term, condition=condition) for term in taken for condition in term.also]
+        taken += [other for term in taken for other in term.others]
         exact = {id(term.condition): term.condition for term in taken if term.exact}
         access = Access(
             index=index,
@@ -357,7 +357,8 @@ class _IndexPaths:
             if not _class_at(space.classes, position).is_ordered:
                 break
             more.append(value)
-        return Bound(term.value, term.strategy == inclusive or not term.exact, tuple(more))
+        others = tuple([(other.value, other.strategy == inclusive) for other in term.others])
+        return Bound(term.value, term.strategy == inclusive or not term.exact, tuple(more), others, term.order)
 
 
 def _class_at(classes: Sequence[OperatorClass], position: int) -> OperatorClass:
@@ -382,8 +383,8 @@ def _match_terms(
         if not column_terms or not (operator_class.is_lossless if match else operator_class.is_ordered):
             break
         if match is None:
-            low = tightest([term for term in column_terms if term.strategy > EQUAL])
-            return equal, low, tightest([term for term in column_terms if term.strategy < EQUAL])
+            low = combined([term for term in column_terms if term.strategy > EQUAL])
+            return equal, low, combined([term for term in column_terms if term.strategy < EQUAL])
         if len(equal) >= column_count and (match.many or match.null):
             break
         equal.append(match)

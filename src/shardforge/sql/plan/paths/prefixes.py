@@ -11,13 +11,12 @@ import sys
 from dataclasses import dataclass
 from typing import Final, Literal, cast
 
-from shardforge.errors import QueryError
 from shardforge.sql import pgdata
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.keyspace import Beginning
 from shardforge.sql.functions.regex.outline import without_groups
-from shardforge.sql.functions.regex.translate import compile_regex
+from shardforge.sql.functions.regex.translate import is_valid
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.weights import weights
 
@@ -42,7 +41,7 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
         return pattern[:_PREFIX_MAX]
     if syntax == "like":
         literal = _LITERAL.match(pattern, 0, _PREFIX_MAX)
-    elif "|" not in (plain := without_groups(pattern)) and (start := _REGEX_START.match(plain)) and _is_valid(pattern):
+    elif "|" not in (plain := without_groups(pattern)) and (start := _REGEX_START.match(plain)) and is_valid(pattern):
         literal = _REGEX_LITERAL.match(plain, start.end(), _PREFIX_MAX)
     else:
         return ""
@@ -50,18 +49,6 @@ def _prefix_of(pattern: str, syntax: Syntax) -> str:
     prefix = _ESCAPE.sub(r"\1", literal[0])
     is_truncated = syntax == "regex" and len(pattern) > _PREFIX_MAX  # the unexamined rest may start with a quantifier
     return prefix[:-1] if is_truncated else prefix
-
-
-def _is_valid(regex: str) -> bool:
-    """Whether a regex compiles.
-
-    An invalid regex must not narrow the scan. If the scan found no row, the regex's error would never be raised.
-    """
-    try:
-        compile_regex(regex)
-    except QueryError:
-        return False
-    return True
 
 
 @dataclass(frozen=True, slots=True)

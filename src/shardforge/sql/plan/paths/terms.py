@@ -78,8 +78,8 @@ class Term:
     """The term holds only in executions in which this is true."""
     order: str = ""
     """The collation in which a bound holds."""
-    also: tuple[Expression, ...] = ()
-    """The conditions besides `condition` that the value combines (`tightest`)."""
+    others: tuple[Term, ...] = ()
+    """Further exact bounds on the same side of the place (`combined`)."""
 
     def fits(self, order: str) -> bool:
         """Whether keys in the recorded collation `order` can be used for the term."""
@@ -203,24 +203,19 @@ def terms_of(places: KeyColumns, conditions: Sequence[Expression]) -> list[Term]
     return sorted(found, key=lambda term: (not term.exact, term.many))
 
 
-def tightest(bounds: Sequence[Term]) -> Term | None:
+def combined(bounds: Sequence[Term]) -> Term | None:
     """Return the bound to use among those on one side of a place, in the order of `terms_of`.
 
-    Parameters decide which of `a > $1 AND a > $2` is the tighter, so these become `a >= GREATEST($1, $2)`.
+    Parameters decide which of `a > $1 AND a > $2` is the tighter, so the first has the second among its `others`.
     """
     if len(bounds) < 2 or not _is_plain_bound(first := bounds[0]):
         return bounds[0] if bounds else None
-    others = [term for term in bounds if _is_plain_bound(term) and term.order == first.order]
-    others = [term for term in others if term.value != first.value]
-    if not others:
-        return first
-    values = first.value, *(term.value for term in others)
-    value = tree.MinMax(first.strategy > EQUAL, values, first.value.type, order=first.order)
-    return replace(first, value=value, exact=False, also=tuple(term.condition for term in others))
+    others = [term for term in bounds[1:] if _is_plain_bound(term) and term.order == first.order]
+    return replace(first, others=tuple([term for term in others if term.condition != first.condition]))
 
 
 def _is_plain_bound(term: Term) -> bool:
-    """GREATEST ignores NULL, so an outer row's NULL must remain the bound by itself, which selects nothing."""
+    """Whether a bound is exact, and needs neither an outer row nor a subquery, so that it may be computed early."""
     return term.exact and not walk.references(term.value) and not is_delicate(term.value)
 
 
