@@ -58,6 +58,11 @@ def stand_in_of(machine: ServerProcess) -> int:
     return (processes(machine, children[1]) if 1 in children else children).get(STAND_IN, 0)
 
 
+def memory_limits(port: int) -> dict[int, float]:
+    """The limits of a machine's processes. Other nodes appear in its metrics too, as followers of its leaders."""
+    return {node: found["memory_limit_bytes"] for node, found in figures(port).items() if "memory_limit_bytes" in found}
+
+
 def spared(cluster: ClusterProcesses) -> dict[int, int]:
     """Wait until each voter is reserved and has no data. Return the stand-ins' node ids by machine."""
 
@@ -92,8 +97,7 @@ def test_a_machine_of_one_process_gains_a_stand_in_keeps_it_through_faults_and_l
             assert (node_of(early), homes) == (2, {ids[2]})
             with pytest.raises(psycopg.OperationalError, match="too many clients"):
                 second.connect()
-        limits_by_node = {node: found["memory_limit_bytes"] for node, found in figures(metrics).items() if node}
-        assert (set(limits_by_node), sum(limits_by_node.values())) == ({2, ids[2]}, MEMORY)
+        until(lambda: set(found := memory_limits(metrics)) == {2, ids[2]} and sum(found.values()) == MEMORY)
         shown = command_at(first, "cluster", "status").stdout
         assert "nodes 1, 2, 3: kept free" in shown
         assert shown.count("stand-in") == 4
