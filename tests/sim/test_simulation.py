@@ -5,6 +5,7 @@ SIM_SEEDS sets how many runs there are (default 100), from SIM_FIRST_SEED on.
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
@@ -98,6 +99,15 @@ def test_no_process_takes_part_in_most_messages(monkeypatch: pytest.MonkeyPatch)
     assert load.transactions > 100
     assert load.busiest("Allocate") == (load.controller, 0.5)
     assert load.busiest()[1] < 0.25
+
+
+@pytest.mark.interpreted
+@pytest.mark.costly
+def test_a_seed_names_one_run_on_a_slow_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The server times statements by the real clock, and logging a slow one passes yield points."""
+    fast = simulate(7, minutes=0.02, workload="ddl")
+    monkeypatch.setattr("shardforge.server.pgwire.conversation.perf_counter", itertools.count(1e9, 60).__next__)
+    assert simulate(7, minutes=0.02, workload="ddl") == fast
 
 
 @pytest.mark.slow

@@ -120,6 +120,7 @@ def _config(*, asynchronous: bool, streaming: bool, escalating: bool, analyzing:
         ),
         sql=replace(
             config.sql,
+            slow_statement_ms=-1,  # statements are timed by the real clock, which must not affect a run
             transaction_stream_size=stream_size,
             transaction_row_locks=int(escalating),
             auto_analyze=analyzing,
