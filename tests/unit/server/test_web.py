@@ -109,6 +109,9 @@ async def test_a_role_sees_and_cancels_only_what_it_may_in_sql():
 async def test_statements_of_all_nodes_are_filtered_windowed_and_ordered_by_their_keys():
     scan, by_key = "SELECT a FROM item ORDER BY b OFFSET $1", "SELECT b FROM item WHERE a = $1"
     async with console() as (both, tab):
+        later = both.other.clock.monotonic_ns() // (60 * 10**9) + 100
+        for node in (both.node, both.other):  # so that no real minute begins during the test
+            await begin_minute(node.telemetry.statements, later - 1)
         here, there = await both.connect_to_leader(), await both.connect()
         await here.execute("CREATE TABLE item (a int PRIMARY KEY, b int)")
         await here.execute("INSERT INTO item SELECT g, g / 2 FROM generate_series(0, 99) g")
@@ -124,7 +127,6 @@ async def test_statements_of_all_nodes_are_filtered_windowed_and_ordered_by_thei
         assert found[:3] == [("SELECT items()", 1, 100), (scan, 2, 50), (by_key, 2, 1)]
         assert await tab.statements(words="item.*") == await tab.statements(words="item nothing") == []
 
-        later = both.other.clock.monotonic_ns() // (60 * 10**9) + 100
         for node in (both.node, both.other):
             await begin_minute(node.telemetry.statements, later)
             await begin_minute(node.telemetry.statements, later + 2)
