@@ -36,7 +36,7 @@ _BUDGET_MIN: Final = 1000
 _TRIAL_READS: Final = (2, 16)
 """The least and the most rows that the trial of a walk may read for each row that is wanted."""
 SAMPLED_ROWS_MIN: Final = limits.declare(__name__, "SAMPLED_ROWS_MIN", 1_000, small=10)
-"""Sorting fewer rows than this costs too little to justify a sample."""
+"""Sorting at most this many rows costs too little to justify a sample. That includes a table without statistics."""
 _SAMPLE_SHARE_MAX: Final = 1 / 16
 _SAMPLE_STARTUP_MAX: Final = 0.25
 _SAMPLE_HITS: Final = 4
@@ -157,7 +157,7 @@ def _choose_walk_or_sort(
         return first
     drops_rows = any(map(_drops_rows, above))
     if isinstance(start, nodes.Sort):
-        if not drops_rows or start.rows < SAMPLED_ROWS_MIN or start.top is not None:
+        if not drops_rows or start.rows <= SAMPLED_ROWS_MIN or start.top is not None:
             return first
         if sorting.cost >= walking.cost or sorting.cost * _WALK_BONUS <= walking.startup:
             return walking if sorting.cost >= walking.cost else sorting

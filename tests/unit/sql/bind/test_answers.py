@@ -24,7 +24,6 @@ DIFFERENT = {
     "update v set a = 1": "55000",
     "insert into t (a) values (1) on conflict (b) do nothing": "42P10",
     "insert into m (p, q) values (1, 'x') on conflict (i2) do nothing": "42P10",
-    "select a from t left join u using (a) for update": "0A000",
 }
 """Statements that only we refuse: SQLSTATE."""
 
