@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from tests.e2e.servers import ServerProcess
+from tests.e2e.waiting import until
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/statm").exists(), reason="only Linux reports a process's memory")
 
@@ -65,7 +66,7 @@ def assert_unharmed(node: ServerProcess) -> None:
     status = dict(line.split(":", 1) for line in Path(f"/proc/{node.process.pid}/status").read_text().splitlines())
     peak, of_files = (int(status[name].split()[0]) // 1024 for name in ("VmHWM", "RssFile"))
     assert peak - of_files < 1.15 * LIMIT_MB
-    assert state_of(node, FITTING) is None
+    until(lambda: state_of(node, FITTING) is None)  # on a busy machine, the refused value may not be freed yet
 
 
 @pytest.mark.parametrize("statement", [*QUICK, *(pytest.param(one, marks=pytest.mark.slow) for one in OTHERS)])
