@@ -36,14 +36,17 @@ log = logging.getLogger("shardforge.cluster")
 async def join(services: ShardServices, snapshots: Snapshots) -> Membership:
     """Join the roster, replacing the node's previous process. Retries indefinitely while there is no controller.
 
-    Requires: the previous process no longer runs any session. Raises 57P03 if the meta shard has stopped on its only
-    node.
+    A node that has ever taken over its id waits instead until the previous process is declared dead, because that may
+    be a live original with a valid lease.
+
+    Requires: the data directory's previous process no longer runs any session. Raises 57P03 if the meta shard has
+    stopped on its only node.
     """
     oracle, node = services.oracle, services.host.node
     while True:
         requested_ns, former = services.clock.monotonic_ns(), oracle.roster.incarnation_at(node)
         try:
-            response = await oracle.ask(Join(node, former))
+            response = await oracle.ask(Join(node, 0 if services.host.detours.claim else former))
         except ConsensusError as error:
             if services.client.failure(services.client.router.shard_of(META_START)) is not None:
                 raise

@@ -12,6 +12,7 @@ import pytest
 from shardforge.cluster import claims
 from shardforge.errors import StorageError
 from shardforge.node import Node
+from shardforge.node.membership import takeover, witness
 from shardforge.node.membership.address import AddressAnnouncer
 from shardforge.node.membership.takeover import SILENCE_SECONDS, Claimant
 from shardforge.shard.host import floors
@@ -20,6 +21,7 @@ from shardforge.sim.cluster import SimNode, founding_shards
 from shardforge.sim.network import RAFT
 from shardforge.sim.run import simulate
 from shardforge.storage.wal.recovery import recover
+from shardforge.txn import membership
 from tests.asynchronous import given_by
 from tests.sim.mutation import mutated
 from tests.sim.scenes import Cluster, SceneClient, run_scene, until
@@ -127,6 +129,25 @@ def test_a_stale_copy_helps_no_voter_to_win_that_lacks_a_commit() -> None:
     run_scene(a_commit_that_the_copy_lacks)
 
 
+async def an_original_that_is_back_after_the_last_probe(cluster: Cluster) -> None:
+    """It has renewed its lease, and so may answer from its caches, although the copy has taken over."""
+    await until(lambda: cluster[3].serves)
+    original, twin = cluster[3].store.membership, cluster[3].copy_to("copy")
+    with patch.object(takeover, "presence_at", no_answer), patch.object(witness, "presence_at", no_answer):
+        twin.start()
+        await until(lambda: original.incarnation not in cluster[1].store.membership.roster)
+    assert not original.held(), "locks no longer wait for a process that still serves"
+    await until(lambda: twin.serves)
+
+
+async def no_answer(*_: object) -> None:
+    return None
+
+
+def test_a_copy_waits_for_the_lease_of_its_original() -> None:
+    run_scene(an_original_that_is_back_after_the_last_probe)
+
+
 async def a_partition_between_the_two(cluster: Cluster) -> None:
     """Each of the two would have a majority, with one of the other nodes."""
     twin = cluster[3].copy_to("copy")
@@ -212,3 +233,12 @@ def test_a_build_whose_copies_need_only_a_majority_is_noticed() -> None:
         pytest.raises(AssertionError, match="both are node 3"),
     ):
         run_scene(a_partition_between_the_two)
+
+
+@pytest.mark.mutant
+def test_a_build_whose_copies_replace_their_original_at_once_is_noticed() -> None:
+    with (
+        mutated(membership.join, "0 if services.host.detours.claim else former", "former"),
+        pytest.raises(AssertionError, match="still serves"),
+    ):
+        run_scene(an_original_that_is_back_after_the_last_probe)

@@ -55,7 +55,7 @@ from shardforge.shard.host.floors import raise_term, renew_promise
 from shardforge.shard.host.host import Host
 
 SILENCE_SECONDS: Final = 4.0
-"""How long the old address must be silent before a takeover. By then the original process's lease has expired."""
+"""How long the old address must be silent before a takeover."""
 PAUSE_SECONDS: Final = 0.25
 
 log = logging.getLogger("shardforge.cluster")

@@ -50,6 +50,7 @@ class Detours:
         self.ways: Mapping[NodeId, Sequence[NodeId]] = {}
         """The route to each node whose direct link is broken, ending with that node."""
         self.claim = 0
+        """This node's fencing number, which is 0 unless it has ever taken over its id."""
         self.admit: Callable[[NodeId, int], bool] = lambda _node, _claim: True
         """Returns whether a process with this claim may act as that node."""
         self._node = node
