@@ -65,6 +65,10 @@ UNSEEN_READS = {
     Use("A_Expr.lexpr", "FuncCall", "funcname"): "a CHECK is read from a copy",
     Use("CreateFunctionStmt.returnType", "TypeName", "names"): "read from a copy",
     Use("FunctionParameter.argType", "TypeName", "arrayBounds"): "read from a copy",
+    **{
+        Use("ExplainStmt.query", "SelectStmt", field): "parsed again from its own text, to share that text's plan"
+        for field in ("limitOption", "op", "targetList")
+    },
     Use("ObjectWithArgs.objfuncargs", "FunctionParameter", "argType"): "objargs has the same types",
     Use("CompositeTypeStmt.typevar", "RangeVar", "inh"): "the grammar has no ONLY here",
     Use("CreateDomainStmt.constraints", "CONSTR_CHECK", "is_enforced"): "NOT ENFORCED is a node of its own here",
