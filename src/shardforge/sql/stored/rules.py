@@ -33,6 +33,7 @@ from shardforge.sql.bind.dml.view_columns import (
     visible_columns,
     with_view_defaults,
 )
+from shardforge.sql.bind.expressions.columns import selects_system_column
 from shardforge.sql.bind.known_columns import source_names
 from shardforge.sql.bind.names import column_name
 from shardforge.sql.bind.tables import SYSTEM_COLUMNS, column_default
@@ -429,6 +430,11 @@ def replaced(
                 return whole_row(side)
             column = column_of(side, first["String"]["sval"])
             return {"A_Indirection": {"arg": column, "indirection": rest, MARK: definition}} if rest else column
+        match item.get("A_Indirection"):  # such as `(old).ctid`, in which DDL has made `old` a cast of `old.*`
+            case {"arg": row, "indirection": [{"String": {"sval": name}}]} if isinstance(relation, Table):
+                found = side_of(row.get("TypeCast", {}).get("arg", row))
+                if found is not None and "A_Star" in found[1][0] and selects_system_column(definition, name):
+                    return column_of(found[0], name)
         changed = {key: visit_child(kind, key, inner) for key, inner in item.items()}
         return item if all(changed[key] is item[key] for key in item) else changed
 

@@ -113,6 +113,31 @@ async def test_a_function_that_was_replaced_gets_no_wrong_xmin(one: Session, oth
     assert await run(one, "select is_own from seen") == [(False,)]
 
 
+async def test_a_system_column_is_selected_from_a_parenthesized_row(session: Session) -> None:
+    await run_each(
+        session,
+        *SCHEMA,
+        """create trigger keep after update on item for each row when ((old).xmin <> (new.*).xmin)
+           execute function keep()""",
+        "create rule r as on update to item do also insert into seen values (-old.id, (old).xmin)",
+        "create view versions as select (i).xmin, (item.*).tableoid from item i left join item on false",
+    )
+    [(shown,)] = await run(session, "select xmin from item")
+    assert await run(session, "select xmin, tableoid from versions") == [(shown, None)]
+    await run(session, "update item set n = 1")
+    assert await run(session, "select id, version from seen order by id") == [(-1, shown), (1, shown)]
+    [(view, when)] = await run(session, "select pg_get_viewdef('versions'), pg_get_triggerdef(oid) from pg_trigger")
+    assert " ".join(view.split()).startswith("SELECT i.xmin, item.tableoid FROM")
+    assert "WHEN ((old.xmin <> new.xmin))" in when
+    assert await answer(session, "select (s).ctid from (select * from item) s") == "42703"
+
+
+async def test_a_parenthesized_variable_has_no_system_columns(session: Session) -> None:
+    """In PostgreSQL, too, `(old)` in a function is a value of the row type."""
+    await run_each(session, *SCHEMA[:-1], SCHEMA[-1].replace("old.xmin", "(old).xmin"), trigger("after"))
+    assert await answer(session, "update item set n = 1") == "42703"
+
+
 async def test_stored_forms_wait_for_the_cluster_version(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
     await run_each(session, *SCHEMA)

@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import each
-from shardforge.sql.bind.definitions import NewDefinition, definition_of
-from shardforge.sql.bind.dispatch import bind, binds, location_of
+from shardforge.sql.bind.definitions import Definition, NewDefinition, definition_of
+from shardforge.sql.bind.dispatch import bind, bind_instead, binds, location_of
 from shardforge.sql.bind.expressions.calls import call_on_row
 from shardforge.sql.bind.expressions.casts import named_field, type_name
 from shardforge.sql.bind.expressions.rows import known_fields, relation_fields
@@ -30,6 +30,7 @@ from shardforge.sql.bind.tree import (
     RowExpr,
     RowFact,
 )
+from shardforge.sql.catalog.bindings import Sort
 from shardforge.sql.catalog.expressions.former import STORED_FIELD, stored_field
 from shardforge.sql.catalog.inheritance import OWNER_COLUMN
 from shardforge.sql.types import oids
@@ -439,8 +440,29 @@ def expand_row(scope: Scope, base: Expression, location: int | None) -> Iterator
             yield name, named_field(scope.shared, base, offset, type_oid, typmod)
 
 
+def selects_system_column(definition: Definition, name: str) -> bool:
+    """Whether `(t).name` means a system column. Releases up to 0.6.0 bound it to a function of that name."""
+    return name in SYSTEM_COLUMNS and not definition.overloads(Sort.FUNCTION, (name,))
+
+
+def _as_system_column(scope: Scope, node: Node) -> Node | None:
+    """Rewrite `(t).ctid` as `t.ctid`, because the row's value lacks system columns. None for any other selection."""
+    row, steps = node["arg"].get("ColumnRef"), node["indirection"]
+    name = steps[0].get("String", {}).get("sval", "") if row is not None and len(steps) == 1 else ""
+    if not selects_system_column(scope.shared.definition, name):
+        return None
+    names = names_of(row["fields"])
+    is_row = names[-1] == "*" or (len(names) == 1 and names[0] not in SYSTEM_COLUMNS)
+    found = _referent(scope, names, row.get("location", 0)) if is_row else None
+    if found is None or found.column is not None or not _is_stored(found.visible.item):
+        return None
+    return {"ColumnRef": {**row, "fields": [*(field for field in row["fields"] if "String" in field), *steps]}}
+
+
 @binds("A_Indirection")
 def _bind_indirection(scope: Scope, node: Node) -> Expression:
+    if (column := _as_system_column(scope, node)) is not None:
+        return bind_instead(scope, node, column)
     base = bind(scope, node["arg"])
     location = location_of(node["arg"])
     pending: list[Node] = []
