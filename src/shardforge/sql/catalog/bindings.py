@@ -59,6 +59,10 @@ class Bindings(msgspec.Struct, frozen=True):
         """The oids of the referenced objects of the given kinds."""
         return {name.oid for name in self.names if name.oid and name.sort in sorts}
 
+    def applies_implicit_cast(self) -> bool:
+        """Whether the text converts a value with a user-defined cast that it does not spell out."""
+        return any(name.sort is Sort.CAST and name.details == ("IMPLICIT",) for name in self.names)
+
 
 StoredBindings = Bindings | None
 """None for a definition of release 0.5.0 or earlier that is not yet converted. It is bound by name instead."""

@@ -25,12 +25,16 @@ from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import BindEnvironment
 from shardforge.sql.bind.definitions import is_unbound
 from shardforge.sql.catalog.descriptors import Domain, Enum, Routine, RowType, Table, Trigger, View, fields_of
-from shardforge.sql.catalog.expressions.contexts import ExpressionContext, all_expressions_of, with_expressions
+from shardforge.sql.catalog.expressions.contexts import (
+    ExpressionContext,
+    all_expressions_of,
+    queries_in,
+    with_expressions,
+)
 from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.extensions import Extension
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
-from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.replication.descriptors import Publication
 from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -52,14 +56,7 @@ _WHOLE_ROW: Final = re.compile(r'\b(?:old|new)\b(?!\.[\w"])')
 
 def _legacy_parts(holder: object) -> list[View | Rule | Routine]:
     """The definitions in a descriptor that have no bindings."""
-    parts: list[View | Rule | Routine | None] = []
-    if isinstance(holder, Table):
-        parts = [holder.query, *holder.rules, *(getattr(policy, field) for policy, field in queries_of(holder))]
-    elif isinstance(holder, View):
-        parts = [holder, *holder.rules]
-    elif isinstance(holder, Routine) and holder.standard_body:
-        parts = [holder]
-    return [part for part in parts if part is not None and part.bindings is None]
+    return [part for part in queries_in(holder) if part.bindings is None]
 
 
 def _has_verbatim_condition(trigger: Trigger) -> bool:

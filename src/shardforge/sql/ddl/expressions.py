@@ -22,13 +22,11 @@ from shardforge.sql.bind import BindEnvironment, bind_default, bind_table_expres
 from shardforge.sql.bind.definitions import is_unbound, stored_expression
 from shardforge.sql.bind.dispatch import bind_in, location_of
 from shardforge.sql.bind.expressions.casts import ASSIGNMENT, coerce_boolean, coerce_to_target
-from shardforge.sql.bind.expressions.coercion import Coercion
 from shardforge.sql.bind.expressions.collation import ordered, ordered_around
 from shardforge.sql.bind.expressions.domains import in_domains, over_value
 from shardforge.sql.bind.scope import Scope, Shared
 from shardforge.sql.bind.sqljson.mutability import check_indexable, is_mutable
 from shardforge.sql.bind.tables import open_row
-from shardforge.sql.catalog.bindings import Bindings, Sort
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID, Column, Table
 from shardforge.sql.catalog.expressions.contexts import ExpressionContext
 from shardforge.sql.catalog.expressions.form import has_bindings, has_whole_row
@@ -47,7 +45,7 @@ from shardforge.sql.stored.shown import Reader
 from shardforge.sql.stored.triggers import bind_condition
 from shardforge.sql.types.oids import INTERVAL
 from shardforge.sql.types.registry import format_type, type_by_oid
-from shardforge.versions import ClusterVersion, too_early
+from shardforge.versions import ClusterVersion
 
 BOOL, TEXT = 16, 25
 type Change = Callable[[Any], tree.Expression | None]
@@ -74,13 +72,6 @@ def require_schemas(ddl: Ddl, used: BindEnvironment) -> None:
 def stores_bindings(ddl: Ddl) -> bool:
     """Whether all nodes of the cluster can read an expression with bindings."""
     return ddl.store.coordinator.cluster_version >= ClusterVersion.V0_7
-
-
-def require_known_casts(ddl: Ddl, bindings: Bindings | None) -> None:
-    """Raise 55000 if a new query needs a user-defined implicit cast, which nodes of release 0.6.0 do not apply."""
-    names = () if bindings is None or stores_bindings(ddl) else bindings.names
-    if any(name.sort is Sort.CAST and name.details == (Coercion.IMPLICIT.name,) for name in names):
-        raise too_early("a user-defined implicit cast in a stored query", ClusterVersion.V0_7)
 
 
 def column_names(table: Table) -> dict[int, str]:

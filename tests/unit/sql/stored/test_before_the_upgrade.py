@@ -4,18 +4,33 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from unittest.mock import PropertyMock
+from unittest.mock import Mock, PropertyMock
 
 import pytest
 
 from shardforge.sql import pgdata
+from shardforge.sql.catalog import codec
+from shardforge.sql.catalog.sharing.declarations import checked_version
 from shardforge.sql.functions import registry
 from shardforge.sql.session.session import Session
-from shardforge.versions import OLDEST, VersionGate
+from shardforge.versions import NEWEST, OLDEST, ClusterVersion, VersionGate
 from tests.golden.releases import PREVIOUS_RELEASE, source_of
-from tests.inprocess import answer
+from tests.inprocess import answer, run_each
 
 TABLE = "CREATE TABLE {} (a text, b text, CHECK ((a, b) {} ('a', 'a')))"
+CASTS = (
+    "CREATE TABLE t (id uuid, label varchar)",
+    "CREATE CAST (varchar AS uuid) WITH INOUT AS IMPLICIT",
+    "CREATE FUNCTION same(int, int) RETURNS bool IMMUTABLE RETURN $1 = $2",
+    "CREATE OPERATOR === (LEFTARG = int, RIGHTARG = int, FUNCTION = same)",
+)
+WITH_CAST = (
+    "CREATE VIEW v AS SELECT id = label FROM t",
+    "CREATE MATERIALIZED VIEW v AS SELECT id = label FROM t",
+    "CREATE POLICY p ON t WITH CHECK (id = label)",
+    "CREATE RULE r AS ON INSERT TO t WHERE new.id = new.label DO INSTEAD NOTHING",
+    "CREATE FUNCTION f(id uuid, label varchar) RETURNS bool RETURN id = label",
+)
 
 
 async def test_a_bytewise_row_comparison_is_not_stored_as_a_collated_one(session: Session) -> None:
@@ -51,6 +66,33 @@ async def test_a_new_built_in_function_waits_for_the_upgrade(session: Session, d
         monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
         assert await answer(session, definition) == "55000"
     assert await answer(session, definition) == []
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "CREATE CAST (text AS json) WITHOUT FUNCTION",
+        "CREATE CAST (json AS varchar) WITHOUT FUNCTION",
+        "CREATE TABLE c (a int CHECK (a === ANY ('{1}')))",
+        *WITH_CAST,
+    ],
+)
+async def test_a_new_use_of_casts_and_operators_waits_for_the_upgrade(session: Session, definition: str) -> None:
+    await run_each(session, *CASTS)
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(VersionGate, "version", PropertyMock(return_value=OLDEST), raising=False)
+        assert await answer(session, definition) == "55000"
+    assert await answer(session, definition) == []
+
+
+@pytest.mark.parametrize("definition", WITH_CAST)
+async def test_a_query_with_an_implicit_cast_has_a_version_mark(session: Session, definition: str) -> None:
+    """The mark keeps release 0.6.0 from restoring a backup with it."""
+    await run_each(session, *CASTS)
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr(codec, "checked_version", spy := Mock(wraps=checked_version))
+        await run_each(session, definition)
+    assert max(checked_version(call.args[0], NEWEST) for call in spy.call_args_list) is ClusterVersion.V0_7
 
 
 async def test_the_storage_of_columns_is_accepted_and_discarded(session: Session) -> None:

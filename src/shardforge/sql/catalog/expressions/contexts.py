@@ -16,7 +16,9 @@ from shardforge.sql.catalog.expressions.form import has_bindings
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.kinds import Descriptor
 from shardforge.sql.catalog.named_objects import ExtendedStatistics
+from shardforge.sql.catalog.policies import queries_of
 from shardforge.sql.catalog.replication.descriptors import Publication
+from shardforge.sql.catalog.rules import Rule
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.catalog.table_parts import Sharding
 
@@ -72,6 +74,19 @@ def all_expressions_of(descriptor: object) -> set[str]:
     elif isinstance(descriptor, Publication):
         texts.update(entry.condition for entry in descriptor.tables if entry.condition)
     return texts
+
+
+def queries_in(descriptor: object) -> list[View | Rule | Routine]:
+    """The views, rules, policy conditions and SQL-standard bodies in a descriptor. Each has its own `bindings`."""
+    parts: list[View | Rule | Routine | None] = []
+    if isinstance(descriptor, Table):
+        conditions = (getattr(policy, field) for policy, field in queries_of(descriptor))
+        parts = [descriptor.query, *descriptor.rules, *conditions]
+    elif isinstance(descriptor, View):
+        parts = [descriptor, *descriptor.rules]
+    elif isinstance(descriptor, Routine) and descriptor.standard_body:
+        parts = [descriptor]
+    return [part for part in parts if part is not None]
 
 
 def needs_version_0_7(descriptor: object) -> bool:

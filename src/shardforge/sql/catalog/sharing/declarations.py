@@ -10,14 +10,16 @@ keep. Both functions descend only into those parts of a descriptor whose types c
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, TypeAliasType, cast, get_args
 
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo, fields, replace
 
-from shardforge.sql.catalog.expressions.contexts import needs_version_0_7
+from shardforge.encoding.storedtypes import kind_of
+from shardforge.sql.catalog.descriptors import Routine
+from shardforge.sql.catalog.expressions.contexts import needs_version_0_7, queries_in
 from shardforge.sql.catalog.kinds import BY_STRUCT
 from shardforge.sql.catalog.roles import has_trigger_switch
 from shardforge.versions import OLDEST, ClusterVersion, Declared, too_early
@@ -32,14 +34,24 @@ def checked_version(descriptor: Struct, allowed: ClusterVersion) -> ClusterVersi
     kind = BY_STRUCT.get(type(descriptor))
     if kind is not None and kind.since > OLDEST:
         used.append((Declared(kind.since, copied=True), f"{kind.word}s"))
-    if needs_version_0_7(descriptor):
-        used.append((Declared(ClusterVersion.V0_7, copied=True), "an expression with bindings"))
-    if has_trigger_switch(descriptor):  # the version mark shows that a superuser stored it
-        used.append((Declared(ClusterVersion.V0_7, copied=True), 'a default for "event_triggers"'))
+    used += [(Declared(ClusterVersion.V0_7, copied=True), name) for name in _new_values(descriptor)]
     since, name = max(((declared.since, name) for declared, name in used), default=(OLDEST, ""))
     if since > allowed:
         raise too_early(name, since)
     return max((declared.since for declared, _ in used if not declared.is_ignorable), default=OLDEST)
+
+
+def _new_values(descriptor: Struct) -> Iterator[str]:
+    """Describe the values that release 0.6.0 would misread in fields that it knows."""
+    if needs_version_0_7(descriptor):
+        yield "an expression with bindings"
+    if has_trigger_switch(descriptor):  # the version mark shows that a superuser stored it
+        yield 'a default for "event_triggers"'
+    if any(one.bindings is not None and one.bindings.applies_implicit_cast() for one in queries_in(descriptor)):
+        yield "a user-defined implicit cast in a stored query"
+    casts = descriptor.casts if isinstance(descriptor, Routine) else ()
+    if any(one.method == "b" and kind_of(one.source) != kind_of(one.target) for one in casts):
+        yield "a cast WITHOUT FUNCTION between json and text"  # 0.6.0 would not check the syntax
 
 
 def as_copied[S: Struct](descriptor: S) -> S:

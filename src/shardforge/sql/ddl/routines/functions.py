@@ -26,7 +26,7 @@ from shardforge.sql.catalog.routines import INPUT_MODES, OUTPUT_MODES, inputs, o
 from shardforge.sql.catalog.snapshot import real_schema_name
 from shardforge.sql.ddl.command_names import command_name
 from shardforge.sql.ddl.context import Ddl, Node
-from shardforge.sql.ddl.expressions import environment, require_known_casts, require_schemas, stores_bindings
+from shardforge.sql.ddl.expressions import environment, require_schemas, stores_bindings
 from shardforge.sql.ddl.extensions.guards import check_reusable
 from shardforge.sql.ddl.names import (
     checked_name,
@@ -317,7 +317,6 @@ async def put_routine(ddl: Ddl, routine: Routine, *, replaces: bool) -> None:
         env = environment(ddl)
         routine = with_bindings(env, routine)
         require_schemas(ddl, env)
-        require_known_casts(ddl, routine.bindings)
     await ddl.put(routine)
 
 

@@ -31,7 +31,6 @@ def stored_query(ddl: Ddl, query: Node) -> tuple[View, tree.Query]:
     bound = recording.bind(parse_tree)
     assert isinstance(bound, tree.Query), "a view's query is a SELECT or VALUES"
     expressions.require_schemas(ddl, recording.environment)
-    expressions.require_known_casts(ddl, recording.definition.bindings())
     view = _with_bindings(
         View(TableId(0), "", 0, deparse_statement(written_out(recording.environment, parse_tree)), ()), recording, bound
     )

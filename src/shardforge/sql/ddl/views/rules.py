@@ -60,7 +60,6 @@ async def create_rule(ddl: Ddl, node: Node) -> str:
     environment = expressions.environment(ddl)
     rule = with_texts(environment, relation, Rule(oid, name, event, instead, comment=comment), condition, actions)
     expressions.require_schemas(ddl, environment)
-    expressions.require_known_casts(ddl, rule.bindings)
     await _put(ddl, relation, [*(one for one in relation.rules if one is not old), rule])
     return "CREATE RULE"
 

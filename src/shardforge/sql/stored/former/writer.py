@@ -38,7 +38,7 @@ from shardforge.sql.types.oids import ANY, RECORD
 from shardforge.sql.types.registry import STORED_RANGE
 from shardforge.sql.types.values import Array, Record
 from shardforge.sql.types.xml import sql_name
-from shardforge.versions import ClusterVersion
+from shardforge.versions import ClusterVersion, too_early
 
 _CASTS: Final = (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.LengthCoercion)
 _BEFORE_CASE: Final = re.compile(" *\0")
@@ -93,7 +93,7 @@ def former_text(
     """The expression as SQL. `columns` maps column ids to names, or to (row, name).
 
     With `whole_rows`, a whole-row reference is kept, so it tracks changes to the table's columns. Otherwise it becomes
-    a ROW of the current columns. Raises: 0A000 for a subquery; 55000 for a function that 0.6.0 lacks.
+    a ROW of the current columns. Raises: 0A000 for a subquery; 55000 for what 0.6.0 cannot evaluate.
     """
     expression = walk.rewrite(expression, _as_in_0_6)
     return _BEFORE_CASE.sub("\n", _Printer(columns, whole_rows).show(expression))
@@ -346,6 +346,8 @@ def _as_in_0_6(e: Any) -> tree.Expression | None:
             simpler = replace(e, type=RECORD)
         case tree.Const(value=Array(dims=(_,), lower=(1,))) if element_of(e.type) in REG_TYPES:
             return _as_constructor(e.value, e.type)
+        case tree.ArrayTest():
+            raise too_early("a user-defined operator with ANY or ALL in a stored expression", ClusterVersion.V0_7)
         case _:
             return None
     rewritten: tree.Expression = walk.rewrite(simpler, _as_in_0_6)
