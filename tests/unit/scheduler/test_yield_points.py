@@ -17,7 +17,7 @@ from shardforge.sql.bind.tree import ColumnId
 from shardforge.sql.execute.operators.sorting import Descending, Order
 from shardforge.sql.execute.ordering import SLOW_SORT_BATCH, order_of
 from shardforge.sql.functions.textsearch import parser as textsearch_parser
-from shardforge.sql.plan.explain_expressions import Namer
+from shardforge.sql.plan.explain.expressions import Namer
 from shardforge.sql.types import oids
 from shardforge.storage import mvcc
 from shardforge.txn.writes import WriteBuffer, WriteMemory

@@ -119,11 +119,11 @@ class Builder:
         """Create a context. Storing it as an attribute would form a reference cycle that keeps the whole tree alive."""
         return PlanContext(
             self.catalog,
-            self.ids,
             self.estimates,
-            self._paths,
             self._scope.guards,
             self._off,
+            self.ids,
+            self._paths,
             self.build,
             self._budget <= 0,
             self._cte_effects,

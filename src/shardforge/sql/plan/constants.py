@@ -149,6 +149,22 @@ def constant_of(expression: Expression, params: Sequence[Any] | None = None) -> 
     return tree.Const(value, expression.type, expression.typmod) if _state(value) is None else None
 
 
+def with_values(expression: Expression, params: Sequence[Any]) -> Expression:
+    """Replace the parameters by constants, and fold the immutable calls on them. Returns the same object if none."""
+
+    def folded(part: Any) -> Expression | None:
+        return (
+            constant_of(part, params) if isinstance(part, tree.Param | tree.Call) and _has_only_params(part) else None
+        )
+
+    result: Expression = walk.rewrite(expression, folded)
+    return result
+
+
+def _has_only_params(part: Expression) -> bool:
+    return walk.has(part, tree.Param) and not walk.references(part)
+
+
 def fails_when_folded(expressions: tuple[Expression, ...]) -> bool:
     """Whether a constant subexpression raises an error, which may fail a statement before it runs."""
     try:

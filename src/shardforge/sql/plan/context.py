@@ -38,16 +38,22 @@ PATHS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class PlanContext:
-    """The shared state for planning one statement."""
+class ScanContext:
+    """The state that is needed to find a table's access paths, and to estimate their rows."""
 
     catalog: CatalogSnapshot
-    ids: ColumnIds
     estimates: Estimates
-    paths: KnownPaths
     guards: Guards
     off: frozenset[str]
     """The names of the rules and paths that the session has switched off."""
+
+
+@dataclass(frozen=True, slots=True)
+class PlanContext(ScanContext):
+    """The shared state for planning one statement."""
+
+    ids: ColumnIds
+    paths: KnownPaths
     build: Callable[[Relation, Requirements], Node]
     """Plans a part of the statement."""
     hurried: bool

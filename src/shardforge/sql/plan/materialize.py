@@ -50,7 +50,8 @@ def _scan(scan: nodes.TableScan, outer: frozenset[ColumnId]) -> Node:
     if walk.references(scan.access) & outer:
         return scan
     dependent, own = walk.partition(walk.conjuncts(scan.condition), lambda part: bool(walk.references(part) & outer))
-    uncorrelated = replace(scan, condition=walk.conjunction(own), cleared=())
+    origin = scan.origin[0], tuple([part for part in scan.origin[1] if part not in dependent])
+    uncorrelated = replace(scan, condition=walk.conjunction(own), cleared=(), origin=origin)
     correlated = walk.conjunction(dependent)
     assert correlated is not None, "a scan that depends on the outer row has such a condition"
     if _needs_rerun(uncorrelated):

@@ -57,6 +57,8 @@ class TableScan(Node):
     """Whether a node above relies on the key order."""
     advice: tuple[Advice, ...] = field(default=(), compare=False)
     """Indexes that might avoid reading most of the rows. Tree walks skip them, because nothing evaluates them."""
+    origin: tuple[tree.Scan, tuple[Expression, ...]] = field(compare=False, repr=False)
+    """The scan and the conditions from which `rows` was estimated. Only EXPLAIN reads them."""
 
 
 class Rival(NamedTuple):
@@ -301,12 +303,29 @@ class Limit(Node):
 # ---------------------------------------------------------------- joins
 
 
+class Pairing(NamedTuple):
+    """What the rows of a join were estimated from: the added input in full, the conditions, and any index lookup."""
+
+    inner: Node
+    conditions: tuple[Expression, ...]
+    lookup: TableScan | None
+    is_swapped: bool = False
+    """Whether the added input is the join's left side."""
+
+
 @plan_node
-class HashJoin(Node):
-    """An inner, left, full, semi or anti equijoin. The right input is the build side."""
+class Join(Node):
+    """A join by any method. Only EXPLAIN reads `pairing`, which is None if both sides have a single row."""
 
     kind: str
     left: Node
+    pairing: Pairing | None = field(default=None, compare=False, repr=False)
+
+
+@plan_node
+class HashJoin(Join):
+    """An inner, left, full, semi or anti equijoin. The right input is the build side."""
+
     right: Node
     left_keys: tuple[Expression, ...]
     right_keys: tuple[Expression, ...]
@@ -316,11 +335,9 @@ class HashJoin(Node):
 
 
 @plan_node
-class NestedLoop(Node):
+class NestedLoop(Join):
     """A join of any kind on any condition. With `lateral`, the right input is rerun for each left row."""
 
-    kind: str
-    left: Node
     right: Node
     condition: Expression | None
     lateral: tuple[ColumnId, ...] = ()
@@ -346,11 +363,9 @@ class Hashed(NamedTuple):
 
 
 @plan_node
-class IndexJoin(Node):
+class IndexJoin(Join):
     """An inner, left, semi or anti join by index lookups. `scan.access` refers to the left input's columns."""
 
-    kind: str
-    left: Node
     scan: TableScan
     condition: Expression | None
     hashed: Hashed | None = None

@@ -78,7 +78,7 @@ def _limited(limit: Expression | None, offset: Expression | None, below: Node, t
     skipped, count = rows_in(offset, 0.0), rows_in(limit, math.inf)
     return nodes.Limit(
         columns=below.columns,
-        rows=max(min(below.rows - skipped, count), 1.0),
+        rows=limited_rows(below.rows, limit, offset),
         order=below.order,
         startup=cost_of_first(below, skipped),
         cost=cost_of_first(below, skipped + count),
@@ -87,6 +87,11 @@ def _limited(limit: Expression | None, offset: Expression | None, below: Node, t
         offset=offset,
         ties=ties,
     )
+
+
+def limited_rows(rows: float, limit: Expression | None, offset: Expression | None) -> float:
+    """Estimate how many of `rows` rows a LIMIT and an OFFSET keep."""
+    return max(min(rows - rows_in(offset, 0.0), rows_in(limit, math.inf)), 1.0)
 
 
 def _keeps_first_row(limit: tree.Limit) -> bool:

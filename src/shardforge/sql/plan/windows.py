@@ -74,7 +74,7 @@ def _streamed(
     last = _last_rank(window, conditions) if early and not window.partition_by else None
     keys = (*_partition_order(window, want), *window.order_by)
     order = _shared_order(keys, want)
-    rank_limit = math.inf if last is None else rows_in(last.bound, 0.0) + 1
+    rank_limit = math.inf if last is None else ranked_rows(last.bound)
     rows = min(want.rows, rank_limit) if order or not want.order else rank_limit
     if rows == math.inf or not (early or window.partition_by):
         return None
@@ -125,3 +125,8 @@ def _last_rank(window: tree.Window, conditions: Sequence[Expression]) -> nodes.L
             if strategy <= EQUAL and is_count and isinstance(rank, tree.ColumnRef) and rank.column in ranks:
                 return nodes.LastRank(ranks[rank.column], bound)
     return None
+
+
+def ranked_rows(bound: Expression) -> float:
+    """Estimate the rows that a window returns before a rank exceeds `bound`."""
+    return rows_in(bound, 0.0) + 1

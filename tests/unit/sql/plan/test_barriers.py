@@ -174,7 +174,8 @@ async def test_the_check_refuses_an_unknown_node(session: Session, monkeypatch: 
 
 def test_the_check_knows_every_node_of_the_planner() -> None:
     kinds = {kind for kind in vars(nodes).values() if isinstance(kind, type) and issubclass(kind, nodes.Node)}
-    assert kinds - barrier_check._INPUTS.keys() == {nodes.Node, nodes.Insert, nodes.Update, nodes.Delete, nodes.Merge}
+    kinds -= {nodes.Node, nodes.Join}  # base classes
+    assert kinds - barrier_check._INPUTS.keys() == {nodes.Insert, nodes.Update, nodes.Delete, nodes.Merge}
 
 
 @pytest.mark.parametrize("policy", [MINE, "md5(tenant::text) = md5('1')"])

@@ -22,6 +22,7 @@ from shardforge.sql.plan.barriers import cleared
 from shardforge.sql.plan.comparisons import as_comparison, equal_pairs, is_discreet
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
+from shardforge.sql.plan.estimate import Estimates
 from shardforge.sql.plan.joins.graph import Input
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Relation, free_columns, may_be_narrowed
@@ -54,11 +55,10 @@ class Step:
         self._whole = context.build(item.relation, _ONE if item.lateral and self._first_only else ALL)
         self._table = None if item.lateral else _as_table(item.relation)
         self._look_up = self._looked_up()
-        filtering = [c for c in conditions if not _is_redundant(c, fixed)]
-        self._partners = self._whole.rows * context.estimates.share(filtering)
-        """The estimated number of matches per left row."""
-        if self._look_up is not None:
-            self._partners = min(self._partners, self._look_up.scan.rows)
+        filtering = tuple([c for c in conditions if not _is_redundant(c, fixed)])
+        lookup = None if self._look_up is None else self._look_up.scan
+        self._pairing = nodes.Pairing(self._whole, filtering, lookup)
+        self._partners = partners(context.estimates, self._whole.rows, filtering, lookup and lookup.rows)
         self._tests = costs.evaluation(conditions)
 
     def _looked_up(self) -> LookUp | None:
@@ -91,7 +91,7 @@ class Step:
         elif self._look_up is None or _is_certain(left):  # otherwise the index join switches to hashing itself
             yield self._hash_join(left, self._advised(left), pairs, rest)
             if self._kind == "inner" and left.rows < self._whole.rows and not self._item.waits:
-                yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, self._rows(left))
+                yield self._hash_join(self._advised(left), left, [(b, a) for a, b in pairs], rest, is_swapped=True)
 
     def again(self, left: Node, want: Requirements) -> Iterator[Node]:
         """Yield a join that reruns the input's plan for each left row, with the join conditions pushed into it."""
@@ -128,20 +128,10 @@ class Step:
             return False
         return not equal_pairs([condition], used - own, used & own)[0]
 
-    def _rows(self, left: Node) -> float:
-        matches = self._partners
-        match self._kind:
-            case "semi":
-                matches = min(matches, 0.9)
-            case "anti":
-                matches = 1.0 - min(matches, 0.9)
-            case "left" | "full":
-                matches = max(matches, 1.0)
-        return max(left.rows * matches, 1.0)
-
     def _common(self, left: Node, right: Node) -> dict[str, Any]:
         columns = left.columns if self._first_only else left.columns + right.columns
-        return {"columns": columns, "rows": self._rows(left), "kind": self._kind, "left": left}
+        rows = joined_rows(self._kind, left.rows, self._partners)
+        return {"columns": columns, "rows": rows, "kind": self._kind, "left": left, "pairing": self._pairing}
 
     def _index_join(
         self, left: Node, found: LookUp, pairs: list[tuple[Expression, Expression]], rest: list[Expression]
@@ -201,12 +191,14 @@ class Step:
         right: Node,
         pairs: Sequence[tuple[Expression, Expression]],
         rest: list[Expression],
-        rows: float | None = None,
+        *,
+        is_swapped: bool = False,
     ) -> Node:
         build_cost = right.cost + right.rows * costs.KEEP
         common = self._common(left, right)
-        if rows is not None:
-            common["rows"] = rows
+        if is_swapped:
+            common["rows"] = joined_rows(self._kind, right.rows, self._partners)
+            common["pairing"] = self._pairing._replace(is_swapped=True)
         return nodes.HashJoin(
             startup=build_cost + left.startup,
             cost=build_cost + left.cost + left.rows * costs.PASS + common["rows"] * self._tests,
@@ -260,6 +252,24 @@ class Step:
             lateral=tuple(sorted(free)),
             **self._common(left, right),
         )
+
+
+def partners(estimates: Estimates, rows: float, conditions: Sequence[Expression], looked_up: float | None) -> float:
+    """Estimate the matches per left row among `rows` rows. `looked_up` are the rows of an index lookup, if any."""
+    matches = rows * estimates.share(conditions)
+    return matches if looked_up is None else min(matches, looked_up)
+
+
+def joined_rows(kind: str, left_rows: float, matches: float) -> float:
+    """Estimate the rows of a join in which each left row has `matches` partners."""
+    match kind:
+        case "semi":
+            matches = min(matches, 0.9)
+        case "anti":
+            matches = 1.0 - min(matches, 0.9)
+        case "left" | "full":
+            matches = max(matches, 1.0)
+    return max(left_rows * matches, 1.0)
 
 
 def fixed_columns(inputs: Sequence[Input]) -> list[Expression]:

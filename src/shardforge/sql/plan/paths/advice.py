@@ -21,6 +21,7 @@ from shardforge.sql.catalog.snapshot import TEMPORARY_PREFIX, CatalogSnapshot
 from shardforge.sql.pgdata import EQUAL
 from shardforge.sql.plan.accesses import Advice
 from shardforge.sql.plan.comparisons import as_comparison, without_relabel
+from shardforge.sql.plan.constants import with_values
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import Requirements
 from shardforge.sql.plan.estimate import Estimates
@@ -81,12 +82,8 @@ def advice_for(
 
 def suggested_keys(candidates: Sequence[Advice], estimates: Estimates, values: Sequence[Any] | None) -> tuple[str, ...]:
     """Return the keys of the first candidate that would pay off for these values of the parameters, or ()."""
-
-    def with_value(part: Any) -> Expression | None:
-        return tree.Const(values[part.index], part.type) if values and isinstance(part, tree.Param) else None
-
     for keys, conditions, share_max in candidates:
-        if estimates.share([walk.rewrite(one, with_value) for one in conditions]) <= share_max:
+        if estimates.share([with_values(one, values) if values else one for one in conditions]) <= share_max:
             return _with_json_keys(keys, values)
     return ()
 

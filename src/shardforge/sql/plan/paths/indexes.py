@@ -28,7 +28,7 @@ from shardforge.sql.pgdata import EQUAL, GREATER_EQUAL, LESS_EQUAL
 from shardforge.sql.plan import costs
 from shardforge.sql.plan.accesses import Access, Bound, Match, Search
 from shardforge.sql.plan.comparisons import arms_of
-from shardforge.sql.plan.context import PlanContext
+from shardforge.sql.plan.context import ScanContext
 from shardforge.sql.plan.estimate import BOUND_SHARE, DEFAULT_DISTINCT, SEARCH_SHARE, list_size
 from shardforge.sql.plan.logical import Implied
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, as_optional, guard_for, joined
@@ -106,7 +106,7 @@ class KnownPaths:
         return known
 
     def of(
-        self, context: PlanContext, scan: tree.Scan, conditions: Sequence[Expression]
+        self, context: ScanContext, scan: tree.Scan, conditions: Sequence[Expression]
     ) -> tuple[Sequence[Path], float]:
         """Return the paths to the rows that satisfy the conditions, and the estimated number of those rows.
 
@@ -124,7 +124,7 @@ class KnownPaths:
         return known[:2]
 
 
-def _paths_of(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> list[Path]:
+def _paths_of(context: ScanContext, places: KeyColumns, conditions: Sequence[Expression]) -> list[Path]:
     """Enumerate all paths to the rows that satisfy the conditions. The first is the full table scan.
 
     An index that no condition narrows is included too, because it may provide an order.
@@ -143,7 +143,7 @@ def _paths_of(context: PlanContext, places: KeyColumns, conditions: Sequence[Exp
     return found
 
 
-def _with_settled_guards(context: PlanContext, paths: list[Path]) -> list[Path]:
+def _with_settled_guards(context: ScanContext, paths: list[Path]) -> list[Path]:
     """Remove the guards that are known to be true, and leave the paths with open guards to the plan's variants."""
     if any(path.guard is TRUE and path.access.single for path in paths):
         return [path for path in paths if path.guard is TRUE]  # no guard can improve on reading one row
@@ -170,7 +170,7 @@ def _within_row_keys(paths: list[Path]) -> list[Path]:
     ]
 
 
-def _index_paths(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
+def _index_paths(context: ScanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     scan = places.scan
     terms = terms_of(places, conditions)
     sure = [term for term in terms if term.guard is None]
@@ -203,7 +203,7 @@ class _IndexPaths:
 
     def __init__(
         self,
-        context: PlanContext,
+        context: ScanContext,
         places: KeyColumns,
         index: Index,
         guard: Expression,
@@ -398,7 +398,7 @@ def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
     return [single[attnum] for attnum in space.shard_key] if known else None
 
 
-def _unions(context: PlanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
+def _unions(context: ScanContext, places: KeyColumns, conditions: Sequence[Expression]) -> Iterator[Path]:
     """Yield an index union for each OR whose arms can all use an index."""
     ors, plain = walk.partition(list(conditions), _has_arms)
     for condition in [one for one in ors if len(arms_of(one)) <= _ARMS_MAX][:_UNIONS_MAX]:
@@ -416,7 +416,7 @@ def _has_arms(condition: Expression | Implied) -> bool:
 
 
 def _arm_paths(
-    context: PlanContext, places: KeyColumns, condition: Expression, before: list[Expression], plain: list[Expression]
+    context: ScanContext, places: KeyColumns, condition: Expression, before: list[Expression], plain: list[Expression]
 ) -> list[Path]:
     """Return paths that together find the rows of an OR, or none if some arm cannot use an index.
 
@@ -439,7 +439,7 @@ def _arm_paths(
     return found
 
 
-def _best_for_arm(context: PlanContext, paths: Sequence[Path]) -> Path:
+def _best_for_arm(context: ScanContext, paths: Sequence[Path]) -> Path:
     """Choose the path of one arm. A cheaper one with a guard is taken in the variant for which that guard is true."""
     best, cheapest = min(paths, key=lambda path: _rank([path])), min(paths, key=Path.cost)
     is_better = cheapest.cost() < best.cost() and context.guards.settled(cheapest.guard) is TRUE

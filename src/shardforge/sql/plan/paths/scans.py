@@ -137,6 +137,7 @@ class _Reader:
         self._context, self.scan, self.conditions = context, scan, conditions
         self.places = context.paths.places(scan, context.catalog)
         self.paths, self._rows = context.paths.of(context, scan, conditions)
+        self._origin = scan, tuple(conditions)
 
     def columns(self, conditions: Sequence[Expression]) -> tuple[ColumnId, ...]:
         """The columns that are used above the scan, or by these conditions."""
@@ -168,6 +169,7 @@ class _Reader:
             condition=walk.conjunction(rest),
             index_only=index_only,
             ordered=order > 0,
+            origin=self._origin,
         )
 
     def plan(self, guard: Expression, want: Requirements) -> Node:

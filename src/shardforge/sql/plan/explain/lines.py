@@ -10,7 +10,8 @@ from shardforge.sql.catalog.indexes import shown_index
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.estimate import Estimates
-from shardforge.sql.plan.explain_expressions import Namer
+from shardforge.sql.plan.explain.expressions import Namer
+from shardforge.sql.plan.explain.row_estimates import RowEstimates
 from shardforge.sql.plan.paths.advice import create_index, has_constants, suggested_keys
 
 Annotation = Callable[[nodes.Node], str]
@@ -27,7 +28,7 @@ class Audience(NamedTuple):
     sees_constants_in_hints: bool = True
     """If false, a hint that contains a constant is omitted."""
     values: Sequence[Any] | None = None
-    """The values to show for the plan's parameters, if they are known."""
+    """The values of the plan's parameters, if they are known. They are shown, and rows are estimated for them."""
 
 
 def explain_lines(
@@ -51,6 +52,7 @@ class _Explainer:
     ) -> None:
         self._audience = audience
         self._estimates = estimates
+        self._rows = RowEstimates(root, estimates, audience.catalog, audience.values)
         self._annotation = annotation and _without_hidden_rows(root, annotation)
         self._names = estimates.names()
         self._collect(root)
@@ -87,7 +89,7 @@ class _Explainer:
             yield f"{'      ' * (depth - 1) + '  '}{label}"
             depth += 1
             indent = "      " * (depth - 1) + "  "
-        figures = f"cost={node.startup:.2f}..{node.cost:.2f} rows={round(node.rows)}"
+        figures = f"cost={node.startup:.2f}..{node.cost:.2f} rows={round(self._rows.of(node))}"
         yield f"{indent}{arrow}{self._title(node)}  ({figures} width={self._estimates.width(node.columns)}){annotation}"
         margin = "      " * depth + "  "
         for detail in (*self._details(node), *measured):
