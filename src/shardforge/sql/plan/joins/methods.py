@@ -58,7 +58,8 @@ class Step:
         filtering = tuple([c for c in conditions if not _is_redundant(c, fixed)])
         lookup = None if self._look_up is None else self._look_up.scan
         self._pairing = nodes.Pairing(self._whole, filtering, lookup)
-        self._partners = partners(context.estimates, self._whole.rows, filtering, lookup and lookup.rows)
+        looked_up = None if lookup is None else lookup.rows
+        self._partners = partners(context.estimates, self._whole.rows, filtering, looked_up)
         self._tests = costs.evaluation(conditions)
 
     def _looked_up(self) -> LookUp | None:
