@@ -6,6 +6,8 @@ The comparisons are copied as an ordinary condition, which can also prune partit
 arms have anything else, such as `a.subject ILIKE $1`, a second copy includes that too. It might fail without the
 conditions on other tables that guarded it, so it is marked as `Implied`.
 
+An OR that must stay above a security barrier likewise passes a copy of its leakproof comparisons below.
+
 Source: PostgreSQL 15, extract_restriction_or_clauses (src/backend/optimizer/util/orclauses.c).
 """
 
@@ -20,11 +22,11 @@ from typing import Any
 from shardforge.scheduler.yielding import each
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.plan.comparisons import arms_of, is_discreet
+from shardforge.sql.plan.comparisons import arms_of, is_discreet, is_leakproof
 from shardforge.sql.plan.lazy import LazyColumn, leaves, may_run_early
 from shardforge.sql.plan.logical import Apply, Implied, Relation, columns_of, is_pure, with_inputs
 from shardforge.sql.plan.paths.terms import may_fail
-from shardforge.sql.plan.rules.pushdown import push_into
+from shardforge.sql.plan.rules.pushdown import leaky_columns, push_into
 
 
 def split_or(relation: Relation) -> Relation:
@@ -33,17 +35,25 @@ def split_or(relation: Relation) -> Relation:
 
 
 def _ors(node: object) -> list[Expression]:
-    """Return the ORs among the conditions of a join, or of a filter above a join or an `Apply`."""
-    if type(node) is tree.Join or (type(node) is tree.Filter and type(node.input) in (tree.Join, Apply)):
+    """Return the ORs among the conditions of a join, or of a filter above a join, an `Apply` or a barrier."""
+    below = type(node.input) if type(node) is tree.Filter else None
+    if isinstance(node, tree.Filter | tree.Join) and below in (None, tree.Join, Apply, tree.AllowedRows):
         return [part for part in walk.conjuncts(node.condition) if type(part) is tree.BoolOp and part.op == "or"]
     return []
 
 
 def _split(relation: Relation) -> Relation:
-    relation = with_inputs(relation, _split)
+    return with_inputs(_with_copies(relation), _split)  # top down, because a copy may itself need to be split
+
+
+def _with_copies(relation: Relation) -> Relation:
     ors = _ors(relation)
     if not ors or walk.is_volatile(relation.condition):
         return relation
+    if isinstance(relation, tree.Filter) and isinstance(relation.input, tree.AllowedRows):
+        may_pass = partial(_may_pass, leaky_columns(relation.input.input))
+        copies = [copy for one in ors if (copy := _restriction(one, may_pass)) is not None]
+        return replace(relation, input=push_into(relation.input, copies))
     if isinstance(relation, tree.Filter):
         return replace(relation, input=_narrowed(relation.input, ors, set(columns_of(relation.input))))
     joined = {*columns_of(relation.left), *columns_of(relation.right)}
@@ -111,6 +121,10 @@ def _may_copy(columns: set[ColumnId], joined: set[ColumnId], part: Expression) -
 
 def _only_compares(columns: set[ColumnId], part: Expression) -> bool:
     return walk.references(part) <= columns and is_discreet(part)
+
+
+def _may_pass(leaky: set[ColumnId], part: Expression) -> bool:
+    return is_leakproof(part) and leaky.isdisjoint(walk.references(part))
 
 
 def _tables(side: Relation) -> Iterator[set[ColumnId]]:

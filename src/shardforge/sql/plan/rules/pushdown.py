@@ -6,6 +6,7 @@
 - A comparison of the USING column of a full join moves to both sides.
 - A condition that can distinguish equal values, as `n::text = '1.0'` distinguishes 1.0 from 1.00, stays above any node
   that groups them. Below, it would remove only some rows of a group.
+- A condition moves below grouping sets only if its keys are in every set.
 - A condition moves below a window or DISTINCT ON only if it removes whole partitions.
 - Only leakproof conditions move below a security barrier (a row security policy or a `security_barrier` view).
 """
@@ -96,8 +97,8 @@ def _push(push: Push, relation: Relation, conditions: Conditions) -> Relation:
             )
             return with_conditions(_apply(push, replace(relation, input=push(inner, down))), up)
         case tree.Aggregate(input=inner, keys=keys, sets=sets):
-            own = set(columns_of(relation))
-            down, up = ([], conditions) if sets is not None else _split_through_outputs(conditions, dict(keys), own)
+            common = dict(key for offset, key in enumerate(keys) if all(offset in one for one in sets or ()))
+            down, up = _split_through_outputs(conditions, common, set(columns_of(relation)))
             return with_conditions(replace(relation, input=push(inner, down)), up)
         case tree.Window(input=inner) | tree.Distinct(input=inner, on=(_, *_)):
             by = _partition_keys(relation) if isinstance(relation, tree.Window) else relation.on
@@ -187,7 +188,7 @@ def comparisons_for(barrier: tree.AllowedRows, conditions: Conditions) -> Condit
 
     Their other operands may still not be leakproof (see `barrier_keys`).
     """
-    leaky = _leaky_columns(barrier.input) if conditions else set()
+    leaky = leaky_columns(barrier.input) if conditions else set()
     return [part for part in conditions if is_discreet(part) and leaky.isdisjoint(walk.references(part))]
 
 
@@ -204,7 +205,7 @@ def push_below(barrier: tree.AllowedRows, comparisons: Conditions, push: Push = 
     return replace(barrier, input=push(barrier.input, comparisons), compared=barrier.compared | compared)
 
 
-def _leaky_columns(relation: Relation) -> set[tree.ColumnId]:
+def leaky_columns(relation: Relation) -> set[tree.ColumnId]:
     """Return the columns whose computation may leak a row, as through an error.
 
     Pushing down a condition on such a column would move that computation to rows that the barrier hides.
