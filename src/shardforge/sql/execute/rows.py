@@ -17,7 +17,7 @@ from shardforge.sql.execute.expressions.core import offset_of
 from shardforge.sql.plan import nodes
 from shardforge.sql.plan.comparisons import arms_of, is_discreet
 from shardforge.sql.plan.lazy import LazyColumn
-from shardforge.sql.plan.logical import Implied
+from shardforge.sql.plan.logical import Implied, strict_parameters
 from shardforge.sql.plan.nodes import TableScan
 from shardforge.sql.plan.paths.partitions import MayHold
 from shardforge.sql.types import oids
@@ -111,6 +111,10 @@ def required_by(node: nodes.Node) -> list[list[list[int]]]:
         return required_by(node.input) + required_parameters(node.condition)
     if isinstance(node, (nodes.Project, nodes.Apply, nodes.Sort, nodes.TieSort, nodes.Distinct)):
         return required_by(node.input)
+    if isinstance(node, (nodes.Limit, nodes.Window, nodes.Materialize, nodes.Parameter, nodes.ProjectSet)):
+        return required_by(node.input)
+    if isinstance(node, nodes.Aggregate):  # a group without keys has a row even if its input is empty
+        return required_by(node.input) if node.keys and all(node.sets or ()) else []
     if not isinstance(node, (nodes.IndexJoin, nodes.HashJoin, nodes.NestedLoop)) or node.kind == "full":
         return []
     if node.kind not in ("inner", "semi"):
@@ -128,26 +132,13 @@ def required_parameters(condition: Expression | None) -> list[list[list[int]]]:
     for part in walk.conjuncts(condition):
         arms: list[list[int]] = []
         for arm in arms_of(part):
-            required = [index for one in walk.conjuncts(arm) for index in _strict_parameters(one)]
+            required = [param.index for one in walk.conjuncts(arm) for param in strict_parameters(one)]
             if not required:
                 break
             arms.append(required)
         else:
             found.append(arms)
     return found
-
-
-def _strict_parameters(expression: Any) -> list[int]:
-    """Return the parameters that make an expression NULL if they are."""
-    if isinstance(expression, tree.Param):
-        return [expression.index]
-    if isinstance(expression, (tree.Relabel, tree.IoCast, tree.ArrayCast, tree.CollationKey)):
-        return _strict_parameters(expression.arg)
-    if isinstance(expression, tree.ScalarArrayOp):
-        return _strict_parameters(expression.array)
-    if isinstance(expression, (tree.Call, tree.CollatedCall)) and expression.strict:
-        return [index for arg in expression.args for index in _strict_parameters(arg)]
-    return []
 
 
 def constant_test(condition: Expression | None, layout: Layout, *, with_subqueries: bool = False) -> Function | None:

@@ -3,6 +3,7 @@
     state = $1, with a partial index WHERE state = 'ready'    the index is usable if $1 = 'ready'
     name LIKE $1                                              a range is usable if $1 has a prefix
     $1 IS NULL OR a = $1, an *optional filter*                it is `a = $1` if $1 is not NULL, and otherwise true
+    a = $1 OR b = $2                                          it is `b = $2` if $1 is NULL
     ORDER BY CASE WHEN $1 THEN a END                          an index on `a` provides the order if $1 is true
 
 An outcome changes how many rows a scan returns, and with that every choice above the scan. So no plan is built for both
@@ -27,13 +28,16 @@ from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.partition_maps import Kept
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.catalog.descriptors import FIRST_USER_OID
+from shardforge.sql.plan import nodes
 from shardforge.sql.plan.counterpart import Counterpart
-from shardforge.sql.plan.logical import Relation
+from shardforge.sql.plan.logical import Relation, strict_parameters
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided
 from shardforge.sql.types import oids
 
 GUARDS_MAX: Final = 60
 """The maximum number of guards that select a statement's variant. Any others stay in the plan."""
+_NULLS_MAX: Final = 16
+"""The maximum number of parameters that are tested for NULL. More come from a list of keys, and then none is tested."""
 _OF_A_RUN: Final = (tree.ColumnRef, tree.Subquery, tree.Placeholder, tree.ListedRows, tree.RowFact, tree.DomainCast)
 """Expression types that need a row or can run a query, and so cannot be evaluated in advance."""
 _TIMES: Final = (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ, oids.INTERVAL)
@@ -81,6 +85,8 @@ class Guards:
     def __init__(self, statement: tree.BoundStatement, known: Known) -> None:
         self._statement, self._known = statement, known
         self.open: list[Expression] = []
+        self._nulls: dict[int, Expression] = {}
+        """The guards for `open_nulls`, by the index of their parameter."""
 
     def settled(self, guard: Expression) -> Expression:
         """Return TRUE if the plan may rely on a guard, FALSE if not, or the guard if the plan must test it itself."""
@@ -93,6 +99,27 @@ class Guards:
             return guard
         self.open.append(guard)
         return FALSE
+
+    def is_null(self, condition: Expression) -> bool:
+        """Whether a parameter that is known to be NULL makes a condition NULL."""
+        for param in strict_parameters(condition):
+            guard = tree.BooleanTest(tree.NullTest(param, negated=False), "true", negated=False)
+            if guard in self._known.true:
+                return True
+            if not param.expected:  # a list of literals is never NULL
+                self._nulls[param.index] = guard
+        return False
+
+    def open_nulls(self, root: nodes.Node) -> None:
+        """Open the guards that `is_null` has met, unless the plan reads only single rows anyway.
+
+        NULLs are rare, so these guards get only the places that the others have left.
+        """
+        if not 0 < len(self._nulls) <= _NULLS_MAX:
+            return
+        if any(isinstance(node, nodes.TableScan) and not node.access.point for node in nodes.all_below(root)):
+            for guard in self._nulls.values():
+                self.settled(guard)
 
     def is_early(self, condition: Expression) -> bool:
         """Whether a condition can be evaluated before the statement runs, and keeps that value until its end."""
@@ -139,10 +166,7 @@ def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
     for node in walk.nodes(relation):
         if type(node) is tree.Filter or type(node) is tree.Join:
             parts = walk.conjuncts(node.condition)
-            # A whole condition without columns is evaluated once in any case, so a variant would gain nothing.
-            reduced = [
-                _reduced(one, guards) if _is_junction(one) and not guards.is_early(one) else one for one in parts
-            ]
+            reduced = [_reduced(one, guards) if _may_gain(node, one, guards) else one for one in parts]
             if not all(map(is_, reduced, parts)):
                 changed[id(node)] = [one for part in reduced if part is not TRUE for one in walk.conjuncts(part)]
 
@@ -152,9 +176,22 @@ def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
         rest = walk.conjunction(changed[id(node)])
         if rest is None and type(node) is tree.Filter:
             return walk.transformed(node.input, change)
+        if type(node) is tree.Join and node.kind in ("left", "anti") and FALSE in changed[id(node)]:
+            node = replace(node, right=tree.Filter(node.right, FALSE))  # conditions may already have been pushed down
         return walk.transformed(replace(node, condition=rest or TRUE), change)
 
     return walk.transformed(relation, change) if changed else relation
+
+
+def _may_gain(node: tree.Filter | tree.Join, conjunct: Expression, guards: Guards) -> bool:
+    """Whether a variant could do better with a conjunct than a plan for all values.
+
+    A conjunct without columns is evaluated once in any case. One that a NULL parameter makes false ends its scan,
+    filter or join at once (`Operator.lacks_parameters`), unless the join also returns the rows without a match.
+    """
+    if _is_junction(conjunct):
+        return not guards.is_early(conjunct)
+    return isinstance(node, tree.Join) and node.kind in ("left", "right", "anti") and len(walk.references(conjunct)) > 1
 
 
 def with_decided_orders(relation: Relation, guards: Guards) -> Relation:
@@ -194,7 +231,7 @@ def _reduced(condition: Expression, guards: Guards) -> Expression:
         )
         return TRUE if is_true is TRUE else FALSE if is_not_true is TRUE else condition
     if not (isinstance(condition, tree.BoolOp) and _is_junction(condition)):
-        return condition
+        return FALSE if guards.is_null(condition) else condition
     args = [_reduced(arg, guards) for arg in condition.args]
     if all(map(is_, args, condition.args)):
         return condition

@@ -339,6 +339,20 @@ def is_always_null(expression: Expression) -> bool:
     return False
 
 
+def strict_parameters(expression: Expression) -> list[tree.Param]:
+    """Return the parameters that make an expression NULL if they are."""
+    match expression:
+        case tree.Param():
+            return [expression]
+        case tree.Call(strict=True, args=args) | tree.CollatedCall(strict=True, args=args):
+            return [param for arg in args for param in strict_parameters(arg)]
+        case tree.Relabel(arg=arg) | tree.IoCast(arg=arg) | tree.LengthCoercion(arg=arg) | tree.CollationKey(arg=arg):
+            return strict_parameters(arg)
+        case tree.ArrayCast(arg=arg) | tree.BoolOp(op="not", args=(arg,)) | tree.ScalarArrayOp(array=arg):
+            return strict_parameters(arg)
+    return []
+
+
 @tree_node
 class Given:
     """Rows that the statement has already produced, such as the input of RETURNING."""

@@ -98,6 +98,7 @@ def plan(
     builder.estimates.finish()
     if readings is not None:
         readings += readings_in(builder.relations)
+    guards.open_nulls(root)
     open_guards = OpenGuards(tuple(guards.open), known, statement, changed, Lineage()) if guards.open else None
     if isinstance(bound, tree.Query):
         return Plan("select", bound.outputs, root, builder.estimates, bound, failure, given, open_guards, known)

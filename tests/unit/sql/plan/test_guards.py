@@ -235,7 +235,7 @@ async def test_explain_shows_the_values_of_lists(session: Session) -> None:
 async def test_a_generic_plan_names_the_values_that_get_another(session: Session) -> None:
     plan = await explained(session, "EXPLAIN (GENERIC_PLAN) SELECT id FROM mail WHERE state = $1")
     assert "Replanned For: ($1 = 'waiting'::text)" in plan
-    volatile = "EXPLAIN (GENERIC_PLAN) SELECT id FROM mail WHERE clock_timestamp() > $1 OR id = 1"
+    volatile = "EXPLAIN (GENERIC_PLAN) SELECT id FROM mail WHERE (clock_timestamp() > $1) IS NULL OR id = 1"
     assert "Replanned For" not in await explained(session, volatile)
 
 

@@ -36,6 +36,7 @@ from shardforge.sql.execute.rows import (
     filter_function,
     may_wait,
     project_function,
+    required_parameters,
     row_function,
 )
 from shardforge.sql.execute.spilling.accounts import Account
@@ -70,7 +71,7 @@ class Operator(ABC):
         self.has_effects = False
         """Whether its own processing of a row has side effects (`bind/effects.py`)."""
         self.required: list[list[list[int]]] = []
-        """For a scan or a join, the conditions that NULL parameters make false (`required_parameters`)."""
+        """For a scan, a filter or a join, the conditions that NULL parameters make false (`required_parameters`)."""
 
     def lacks_parameters(self, run: Run) -> bool:
         """Whether NULL parameters leave this execution without rows, so that it need read nothing."""
@@ -229,6 +230,7 @@ class Filter(Operator):
         self._filter = filter_function(condition, source.layout)
         self.has_effects = has_effects(condition)
         self._constant = constant_test(condition, source.layout, with_subqueries=source_has_effects)
+        self.required = required_parameters(condition)
         self.selective = source.selective
 
     def narrows(self, column: ColumnId) -> bool:
@@ -241,6 +243,8 @@ class Filter(Operator):
         return self._source.first_scan()
 
     def open(self, run: Run) -> Cursor:
+        if self.lacks_parameters(run):
+            return Listed([])
         return _Filtered(self.as_needed(self._source.open(run), run), self._filter, self._constant, run)
 
 
