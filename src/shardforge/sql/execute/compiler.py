@@ -219,7 +219,7 @@ class Compiler:
                 return Race(self._scan(scan), rivals, node)
             case nodes.Choice(plans=(first, second), top=top):
                 plans = [self.compile(first), self._compile_fallback(second)]
-                return Choice(plans, sorting.compiled_top(top), node)
+                return Choice(plans, None if top is None else sorting.compiled_top(top), node)
             case nodes.Lead(plans=(best, *rivals)):
                 return Lead([self.compile(best), *map(self._compile_fallback, rivals)], node)
             case nodes.Branch(guard=guard, then=then, otherwise=otherwise):

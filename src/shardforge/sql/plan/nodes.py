@@ -240,12 +240,13 @@ class Branch(Node):
 
 @plan_node
 class Choice(Node):
-    """Alternates between a walk and a sort for a top-N query, until one finishes (`execute.adaptive.choice`)."""
+    """Alternates between a walk and a sort, until one has produced the first rows (`execute.adaptive.choice`)."""
 
     plans: tuple[Node, Node]
     sorting: int
-    top: Top
+    top: Top | None
     budget: int
+    certain: int
     trial: int
     counts: tuple[Count, ...]
 

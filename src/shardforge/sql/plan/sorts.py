@@ -18,11 +18,12 @@ from shardforge import limits
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import costs, nodes, steps
+from shardforge.sql.plan.accesses import Count
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.estimate import UNKNOWN_ROWS
-from shardforge.sql.plan.joins.leads import counts_before_walk
-from shardforge.sql.plan.logical import is_repeatable
+from shardforge.sql.plan.joins.leads import counts_before_trial, counts_before_walk
+from shardforge.sql.plan.logical import Relation, is_repeatable
 from shardforge.sql.plan.nodes import Node, Top
 from shardforge.sql.plan.paths.nearest import with_nearest
 from shardforge.sql.plan.paths.nearest_vectors import searches_first
@@ -149,6 +150,13 @@ def _sorted(context: PlanContext, below: Node, want: Requirements, top: Top | No
     return steps.in_order(context.estimates, below, want, top)
 
 
+def with_rival_sort(context: PlanContext, source: Relation, walking: Node, want: Requirements) -> Node:
+    """Return a `Choice` between a walk of `source` and a sort, or the walk alone if no `Choice` applies."""
+    sorting = steps.in_order(context.estimates, context.build(source, ALL), want)
+    plan = _choose_walk_or_sort(context, walking, sorting, want, None, source)
+    return plan if isinstance(plan, nodes.Choice) else walking
+
+
 def _choose_walk_or_sort(
     context: PlanContext, walking: Node, sorting: Node, want: Requirements, top: Top | None, source: object
 ) -> Node:
@@ -158,11 +166,11 @@ def _choose_walk_or_sort(
     if want.few and _is_branched_scan(walking):
         return walking  # each side of the branch walks or sorts by itself, and the estimates describe only one
     first, (above, start) = walking if prefers_walk else sorting, _above_walk(walking)
-    if top is None or not above or "rival_plans" in context.off:
+    if (top is None and not want.few) or not above or "rival_plans" in context.off:
         return first
     drops_rows = any(map(_drops_rows, above))
     if isinstance(start, nodes.Sort):
-        if not drops_rows or start.rows <= SAMPLED_ROWS_MIN or start.top is not None:
+        if top is None or not drops_rows or start.rows <= SAMPLED_ROWS_MIN or start.top is not None:
             return first
         if sorting.cost >= walking.cost or sorting.cost * _WALK_BONUS <= walking.startup:
             return walking if sorting.cost >= walking.cost else sorting
@@ -173,28 +181,36 @@ def _choose_walk_or_sort(
     if (prefers_walk and is_safe) or not _may_repeat(source):
         return first
     other = steps.with_columns(sorting if prefers_walk else walking, columns := _shared(walking, sorting))
+    trial, counts = (
+        (0, counts_before_walk(context, sorting, walk_cost))
+        if prefers_walk
+        else _trial(context, walking, sorting, want.rows)
+    )
     return nodes.Choice(
         columns=columns,
         plans=(steps.with_columns(first, columns), other),
         sorting=int(prefers_walk),
         top=top,
         budget=max(round(max(min(walk_cost, sorting.cost) * 2, _min_cost(sorting)) / costs.FETCH), _BUDGET_MIN),
-        trial=0 if prefers_walk else _trial(walking, sorting, want.rows),
-        counts=counts_before_walk(context, sorting, walk_cost) if prefers_walk else (),
+        certain=round(_min_cost(sorting) / costs.ENTRY),
+        trial=trial,
+        counts=counts,
         **steps.streaming(first),
     )
 
 
-def _trial(walking: Node, sorting: Node, rows: float) -> int:
+def _trial(context: PlanContext, walking: Node, sorting: Node, rows: float) -> tuple[int, tuple[Count, ...]]:
     """Return the rows that a walk may read before a sort that is estimated to be cheaper, or 0 for no trial.
 
     The walk's estimate rests on guessed selectivities, and it ends at once if most rows pass. Trying that costs at most
-    half of what the sort is certain to cost.
+    half of what the sort is certain to cost. If that depends on counts of its entries, they are returned too.
     """
     least, most = (reads * max(rows, 1.0) for reads in _TRIAL_READS)
-    affordable = _min_cost(sorting) / 2
-    trial = min(affordable / costs.FETCH, most)
-    return round(trial) if trial >= least and walking.startup <= affordable else 0
+    for cost, counts in (_min_cost(sorting), ()), counts_before_trial(context, sorting, rows):
+        trial = min(cost / 2 / costs.FETCH, most)
+        if trial >= least and walking.startup <= cost / 2:
+            return round(trial), counts
+    return 0, ()
 
 
 def _may_repeat(source: object) -> bool:

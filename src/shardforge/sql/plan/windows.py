@@ -23,7 +23,7 @@ from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import ALL, Requirements, cost_of_first
 from shardforge.sql.plan.logical import RANKS
 from shardforge.sql.plan.nodes import Node
-from shardforge.sql.plan.sorts import rows_in
+from shardforge.sql.plan.sorts import rows_in, with_rival_sort
 from shardforge.sql.types import oids
 
 SHIFTS: Final = {"lag": -1, "lead": 1}
@@ -44,6 +44,8 @@ def plan_window(
     streamed = _streamed(context, window, want, conditions)
     if streamed is None:
         return sorting
+    if isinstance(streamed.input, nodes.Choice):  # it falls back to a sort by itself
+        return streamed
     is_cheaper = cost_of_first(streamed, steps.rows_to_read(context.estimates, streamed, want)) < sorting.cost
     return streamed if is_cheaper else sorting
 
@@ -68,7 +70,7 @@ def _node(window: tree.Window, below: Node, figures: dict[str, Any]) -> nodes.Wi
 
 def _streamed(
     context: PlanContext, window: tree.Window, want: Requirements, conditions: Sequence[Expression]
-) -> Node | None:
+) -> nodes.Window | None:
     """Plan the window over presorted input. Returns None if there is none, or if all rows would be read anyway."""
     early = all(_can_emit_early(call, window.frame) for _, call in window.calls)
     last = _last_rank(window, conditions) if early and not window.partition_by else None
@@ -83,6 +85,8 @@ def _streamed(
     if keys and not below.order:
         return None
     below = steps.in_order(context.estimates, below, Requirements(keys, rows))
+    if keys:
+        below = with_rival_sort(context, window.input, below, Requirements(keys, rows))
     ahead = 1.0 if early else below.rows / context.estimates.groups((k.expression for k in partition.order), below.rows)
     node = _node(window, below, steps.streaming(below, costs.KEEP) | {"order": order})
     return replace(

@@ -2,10 +2,14 @@
 
 One plan reads rows in order and stops early, and the other sorts all matching rows. Which is cheaper depends on the
 data and the parameters. A plan that exceeds the budget is abandoned, and the other plan starts. When both have failed,
-the budget is multiplied by GROWTH and they start again. No row is returned until one plan has finished.
+the budget is multiplied by GROWTH and they start again. No row is returned until one plan has filled the page.
+
+Below a window or a locking clause, the number of rows that the LIMIT will need is unknown. The plans then compete for
+the rows of the first fetch, and the winner goes on without a budget.
 
 Two cheap tests can correct the planner's choice of the first plan. If that is a sort which is certain to be slow, the
-other plan gets a short *trial* before it. If it is not the sort, the entries that the sort would read are counted.
+other plan gets a short *trial* before it. And a count of the entries that the sort would read lets it start at once if
+there are few.
 """
 
 from __future__ import annotations
@@ -15,9 +19,9 @@ from typing import Final
 
 from shardforge.sql.execute.adaptive.lead import EntryCount
 from shardforge.sql.execute.context import OverBudgetError, Row, Run
-from shardforge.sql.execute.cursors import Cursor, Staged, chunks
+from shardforge.sql.execute.cursors import Cursor, Staged, chunks, one_batch
 from shardforge.sql.execute.operators.basic import Operator
-from shardforge.sql.execute.operators.sorting import Top, first_rows
+from shardforge.sql.execute.operators.sorting import TOP_ROWS_MAX, Top, first_rows
 from shardforge.sql.execute.spilling.accounts import Account
 from shardforge.sql.plan import nodes
 
@@ -32,12 +36,14 @@ TRIAL: Final = -1
 class Choice(Operator):
     """The operator for `nodes.Choice`. Neither plan has side effects, so either can be abandoned and rerun."""
 
-    def __init__(self, plans: list[Operator], top: Top, node: nodes.Choice) -> None:
+    def __init__(self, plans: list[Operator], top: Top | None, node: nodes.Choice) -> None:
         super().__init__(plans[0].columns)
         self._plans = plans
         self._sorting = node.sorting
         self._top = top
         self._budget = node.budget
+        self._certain = node.certain
+        """The rows that the sort reads for any parameters. They do not count against its budget."""
         self._trial = node.trial
         self._first_attempt = TRIAL if node.trial else 0
         self._counts = [EntryCount(count) for count in node.counts]
@@ -47,23 +53,26 @@ class Choice(Operator):
         """By hash of the parameters, the attempt that succeeded, so that later executions start there. Only a hint."""
 
     def open(self, run: Run) -> Cursor:
-        if first_rows(self._top, run) is None:
-            return self._plans[self._sorting].open(run)
-        return _Chosen(self, run)
+        if self._top is None:
+            return _Chosen(self, None, run)
+        limit = first_rows(self._top, run)
+        return self._plans[self._sorting].open(run) if limit is None else _Chosen(self, limit, run)
 
-    async def rows(self, run: Run, account: Account) -> list[Row]:
-        """Alternate between the plans until one finishes within its budget, and return its rows."""
-        limit, outer_budget = first_rows(self._top, run) or 0, run.budget
+    async def begin(self, limit: int, run: Run, account: Account) -> tuple[list[Row], Cursor | None]:
+        """Alternate between the plans until one produces `limit` rows, or ends, within its budget.
+
+        Returns those rows, and the winner's open cursor if the consumer may need more of it.
+        """
+        outer_budget = run.budget
         params_hash = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
         attempt = self._winning_attempts.get(params_hash, self._first_attempt)
-        if attempt == 0 and not self._was_short and await self._sorts_few(run):
+        if attempt == self._first_attempt and not self._was_short and await self._sorts_few(run):
             attempt = self._sorting
         seen_before = run.seen
         while True:
-            budget = self._trial if attempt == TRIAL else (self._budget + limit) * GROWTH ** (attempt // 2)
-            run.budget = min(outer_budget, run.seen + budget)
+            run.budget = min(outer_budget, run.seen + self._budget_of(attempt, limit))
             try:
-                rows = await self._first(self._plans[attempt % 2], limit, run, account)
+                found = await self._first(self._plans[attempt % 2], limit, run, account)
             except OverBudgetError:
                 if run.seen > outer_budget:
                     raise
@@ -72,12 +81,18 @@ class Choice(Operator):
                 continue
             finally:
                 run.budget = outer_budget
-            self._was_short = attempt == 0 and run.seen - seen_before <= SHORT_ROWS
+            self._was_short = attempt == self._first_attempt and run.seen - seen_before <= SHORT_ROWS
             if attempt != self._first_attempt:
                 if len(self._winning_attempts) >= REMEMBERED_MAX:
                     self._winning_attempts.clear()
                 self._winning_attempts[params_hash] = attempt
-            return rows
+            return found
+
+    def _budget_of(self, attempt: int, limit: int) -> int:
+        if attempt == TRIAL:
+            return self._trial
+        budget: int = (self._budget + limit) * GROWTH ** (attempt // 2)
+        return budget + self._certain if attempt % 2 == self._sorting else budget
 
     async def _sorts_few(self, run: Run) -> bool:
         for count in self._counts:
@@ -85,24 +100,36 @@ class Choice(Operator):
                 return True
         return False
 
-    async def _first(self, plan: Operator, wanted: int, run: Run, account: Account) -> list[Row]:
+    async def _first(self, plan: Operator, wanted: int, run: Run, account: Account) -> tuple[list[Row], Cursor | None]:
         rows: list[Row] = []
-        source = plan.open(run)
+        source, goes_on = plan.open(run), False
         try:
             while len(rows) < wanted and (batch := await source.next(wanted - len(rows))) is not None:
                 account.keep(batch)
                 rows += batch
+            goes_on = self._top is None and len(rows) >= wanted
         finally:
-            source.close()
-        return rows
+            if not goes_on:
+                source.close()
+        return rows, source if goes_on else None
 
 
 class _Chosen(Staged):
-    def __init__(self, choice: Choice, run: Run) -> None:
+    def __init__(self, choice: Choice, limit: int | None, run: Run) -> None:
         super().__init__()
         self._choice = choice
+        self._limit = limit
         self._run = run
+        self._winner: Cursor | None = None
 
     async def stage(self, goal: int) -> Iterator[list[Row]]:
-        self.ended = True
-        return chunks(await self._choice.rows(self._run, self.hold(Account(self._run))))
+        if self._winner is not None:
+            batch = await self._winner.next(goal)
+            self.ended = batch is None
+            return one_batch(batch or [])
+        limit = min(goal, TOP_ROWS_MAX) if self._limit is None else self._limit
+        rows, winner = await self._choice.begin(limit, self._run, self.hold(Account(self._run)))
+        self.ended = winner is None
+        if winner is not None:
+            self._winner = self.hold(winner)
+        return chunks(rows)

@@ -35,7 +35,10 @@ RISKY_COST_MIN: Final = limits.declare(__name__, "RISKY_COST_MIN", 500, small=1)
 FEW: Final = limits.declare(__name__, "FEW", 10, small=1)
 """The row count that a rival plan assumes for its first input."""
 RIVALS_MAX: Final = 2
+_GAIN_MIN: Final = 1.5
+"""A rival must be this many times cheaper for FEW rows. Below a factor of two, it runs only for fewer than FEW."""
 _BEFORE_WALK_MAX: Final = 100
+_BEFORE_TRIAL_PER_ROW: Final = 4
 _PASS_THROUGH: Final = (
     nodes.Race,
     nodes.Lead,
@@ -114,15 +117,19 @@ def _other_leads(context: PlanContext, own: list[_Measure], beginnings: Iterable
 
 def _is_open_ended(measure: _Measure) -> bool:
     """Whether a measure includes a range with only one bound, which may select most of its table."""
-    accesses = (access for scan in measure for access in scan.access.arms or (scan.access,))
-    return any(not access.equal and (access.low is None) != (access.high is None) for access in accesses)
+    return any(_has_one_bound(scan.access) for scan in measure)
+
+
+def _has_one_bound(access: Access) -> bool:
+    return any(not arm.equal and (arm.low is None) != (arm.high is None) for arm in access.arms or (access,))
 
 
 def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
     plans, counts = [best], list[Count]()
     for first, join in beginnings[:RIVALS_MAX]:
         rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
-        if rival is not None and (limit := int(FEW * cost / rival.cost / 2)) >= FEW:
+        if rival is not None and _GAIN_MIN * rival.cost <= cost:
+            limit = int(FEW * cost / rival.cost / 2)
             counts += [_count(measure, limit, len(plans)) for measure in _measures(first)]
             plans.append(rival)
     if not counts:
@@ -147,6 +154,20 @@ def counts_before_walk(context: PlanContext, sorting: Node, walk_cost: float) ->
     estimated = _estimated_counts(context, sorting)
     counts = (Count(one.accesses, min(int(fraction * one.most), _BEFORE_WALK_MAX), 1) for one in estimated)
     return tuple([count for count in counts if count.most >= FEW][:RIVALS_MAX])
+
+
+def counts_before_trial(context: PlanContext, sorting: Node, rows: float) -> tuple[float, tuple[Count, ...]]:
+    """Return counts that fail if `sorting` is slow enough to justify a trial of the walk, and its cost in that case.
+
+    Only a sort that begins with an open-ended range gets any, because that may select most of its table. `rows` is the
+    size of the page.
+    """
+    estimated = [] if "rival_joins" in context.off else _estimated_counts(context, sorting)
+    if not any(_has_one_bound(access) for count in estimated for _, access in count.accesses):
+        return 0.0, ()
+    most = max(_BEFORE_WALK_MAX, int(rows * _BEFORE_TRIAL_PER_ROW))
+    fraction = most / max(most, *(count.most for count in estimated))
+    return sorting.cost * fraction, tuple([Count(one.accesses, min(one.most, most), 0) for one in estimated])
 
 
 def _estimated_counts(context: PlanContext, node: Node) -> list[Count]:
@@ -179,6 +200,8 @@ def _measures(node: Node) -> list[_Measure]:
     """Find the measures of a plan. A join that only does lookups for its first input has that input's measures."""
     if isinstance(node, nodes.IndexJoin) or (isinstance(node, nodes.NestedLoop) and node.lateral):
         return _measures(node.left)
+    if isinstance(node, nodes.Apply):
+        return _measures(node.input)
     if isinstance(node, nodes.TableScan | nodes.Filter) and _has_gate(node):
         return []
     if isinstance(node, nodes.TableScan):

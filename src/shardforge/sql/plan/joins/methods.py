@@ -39,6 +39,8 @@ _RERUN_MAX: Final = 200.0
 """An input up to this cost may be read in full for each left row."""
 _SELECTIVITY_MIN: Final = 0.001
 """The lowest selectivity that a sample can establish for a condition."""
+_SPARSE_SHARE_MAX: Final = 0.25
+"""An index cannot beat a full scan at skipping NULL keys if more than this share of the rows have a key."""
 _LOOKUPS_MIN: Final = 50
 """The minimum number of lookups before switching to a hash join. The statistics of a small table may be stale."""
 
@@ -60,6 +62,8 @@ class Step:
         self._pairing = nodes.Pairing(self._whole, filtering, lookup)
         looked_up = None if lookup is None else lookup.rows
         self._partners = partners(context.estimates, self._whole.rows, filtering, looked_up)
+        self._hashed: Node | None = None
+        """The plan that replaces the lookups if there are many."""
         self._tests = costs.evaluation(conditions)
 
     def _looked_up(self) -> LookUp | None:
@@ -142,7 +146,7 @@ class Step:
         lookup_cost += costs.PASS + scan.rows * costs.evaluation(found.rest)
         work, hashed = left.rows * lookup_cost, None
         if pairs and not steps.is_single(left):
-            right = self._whole_as(scan.columns)
+            right = self._hashed = self._hashed or self._build_side(scan.columns, [key for _, key in pairs])
             build_cost = right.cost + right.rows * costs.KEEP
             # Switch to hashing once the lookups have cost half as much as building the hash table would. The join then
             # costs at most three times as much as the better method.
@@ -165,15 +169,20 @@ class Step:
             **self._common(left, scan),
         )
 
-    def _whole_as(self, columns: tuple[ColumnId, ...]) -> Node:
-        """Plan a read of the whole input, with the same columns that its lookups return."""
-        whole = self._whole
+    def _build_side(self, columns: tuple[ColumnId, ...], keys: list[Expression]) -> Node:
+        """Plan a read of all rows that may have a match, with the same columns that the input's lookups return."""
+        context, relation, whole = self._context, self._item.relation, self._whole
         if not set(columns) <= set(whole.columns):
             assert self._table is not None, "only a table is looked up"
             scan = self._table.scan
             wider = replace(scan, passed=frozenset(columns))
-            relation = walk.transformed(self._item.relation, lambda node: wider if node is scan else None)
-            whole = self._context.build(relation, ALL)
+            relation = walk.transformed(relation, lambda node: wider if node is scan else None)
+            whole = context.build(relation, ALL)
+        # A NULL key matches nothing, so the index of an optional reference can skip most of the table.
+        tests = (tree.NullTest(key, negated=True) for key in keys if isinstance(key, tree.ColumnRef))
+        sparse: list[Expression] = [test for test in tests if context.estimates.share([test]) <= _SPARSE_SHARE_MAX]
+        if sparse and (present := context.build(push_into(relation, sparse), ALL)).cost < whole.cost:
+            whole = present
         return steps.with_columns(whole, columns)
 
     def _advised(self, left: Node) -> Node:
