@@ -171,7 +171,7 @@ def _class_by_type(method: str, part: IndexColumn, *, inverted: bool) -> Operato
     oid = key_oid(part.type_oid, part.key_revision)
     if method == "gin":
         return ScalarTerms(oid, sorted_terms=part.sorted_terms)
-    if part.single_key and not has_key_form(oid):
-        return UNKEYED
     found = class_of_type(oid, grouped=part.grouped or inverted)
+    if found is SCALARS and part.single_key and not has_key_form(oid):
+        return UNKEYED
     return ScalarTerms(oid, sorted_terms=True) if inverted and found is SCALARS else found

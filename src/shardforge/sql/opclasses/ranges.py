@@ -26,6 +26,7 @@ from shardforge.encoding.storedtypes import kind_of, range_of, subtype_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.opclasses.base import Operator, OperatorClass, Strategy
 from shardforge.sql.opclasses.queries import Region, Stretch
+from shardforge.sql.pgdata import EQUAL, GREATER, LESS_EQUAL
 from shardforge.sql.types.datetime.calendar import DATE_MINUS_INFINITY, TIMESTAMP_MINUS_INFINITY
 from shardforge.sql.types.ranges import EMPTY, EMPTY_FLAG, LOWER_INC, LOWER_INF, UPPER_INF, spanning
 from shardforge.sql.types.values import Range
@@ -156,6 +157,12 @@ class Ranges(OperatorClass):
         return key[:1]
 
     def strategy(self, operator: Operator) -> Strategy | None:
+        if operator.comparison not in (0, EQUAL) and not self.is_ordered:
+            return Strategy(
+                lambda _context, operand: Region(tuple(self._compared(operator.comparison, operand))),
+                is_wide=True,
+                seeks=(len(self._classes), 0),
+            )
         relation = _RELATIONS.get(operator.function, ("", ""))[operator.side]
         if not relation:
             return None
@@ -172,6 +179,18 @@ class Ranges(OperatorClass):
         end = _LAST if high is None else prefix_end(self._bytes(high))
         for head in self._classes:
             yield from _in_class(head, start, end)
+
+    def _compared(self, comparison: int, operand: Any) -> Iterator[Stretch]:
+        """For each class, the stretch of the values that may be on one side of the operand in btree order."""
+        if isinstance(operand, Range) or not operand:
+            key = self._bytes(operand or EMPTY)
+            edge = prefix_end(key) if comparison in (LESS_EQUAL, GREATER) else key
+        elif comparison < EQUAL:  # the keys of multiranges agree with their order only in the first lower bound
+            edge = prefix_end(self._bytes(Range(UPPER_INF, operand[0].lower, None)))
+        else:
+            edge = self._least_from(operand[0].lower)
+        for head in self._classes:
+            yield from _in_class(head, _FIRST, edge) if comparison < EQUAL else _in_class(head, edge, _LAST)
 
     def _stretches(self, relation: str, operand: Any) -> Iterator[Stretch]:
         """Cover all values that have this relation to the operand, which is a range, a multirange or an element."""
@@ -190,7 +209,7 @@ class Ranges(OperatorClass):
 
     def _reached(self, reach: _Reach) -> Iterator[Stretch]:
         starts_from, starts_until, ends_from = reach
-        start = prefix_end(self._bytes(EMPTY)) if starts_from is None else self._least_with(starts_from, starts_from)
+        start = self._least_from(starts_from)
         end = _LAST if starts_until is None else prefix_end(self._bytes(Range(UPPER_INF, starts_until, None)))
         scale = self._scale
         for head, width in zip(self._classes, self._widths, strict=False):
@@ -204,6 +223,10 @@ class Ranges(OperatorClass):
                 yield from _in_class(self._classes[-1], start, min(end, self._least_with(scale.least, scale.least)))
                 start = self._least_with(scale.least, ends_from)
         yield from _in_class(self._classes[-1], start, end)
+
+    def _least_from(self, lower: Any) -> bytes:
+        """The lowest key that a non-empty range with this lower bound can have."""
+        return prefix_end(self._bytes(EMPTY)) if lower is None else self._least_with(lower, lower)
 
     def _least_with(self, lower: Any, upper: Any) -> bytes:
         """The lowest key that a range with these bounds can have."""

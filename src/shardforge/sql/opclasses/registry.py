@@ -16,6 +16,7 @@ from shardforge.sql.opclasses.base import FACTORIES, SCALARS, IndexedType, Opera
 from shardforge.sql.opclasses.networks import Networks
 from shardforge.sql.opclasses.ranges import Ranges
 from shardforge.sql.opclasses.shapes import EXTENTS, Shapes
+from shardforge.sql.opclasses.tids import Tids
 from shardforge.sql.pgdata.modules import extension_modules
 from shardforge.sql.types import oids
 
@@ -58,4 +59,6 @@ def class_of_type(type_oid: int, *, grouped: bool) -> OperatorClass:
         return Networks(type_oid, grouped=grouped)
     if subtype_of(type_oid) or (grouped and range_of(type_oid)):
         return Ranges(type_oid, grouped=grouped)
+    if type_oid == oids.TID:
+        return Tids()
     return Shapes(type_oid) if type_oid in EXTENTS else SCALARS

@@ -60,6 +60,8 @@ _LIMITS: Final = {
     "&>": _Limits(_LEFT, None),
 }
 _FLIPPED: Final = {"<@": "@>", "@>": "<@", "~=": "~=", "&&": "&&", "<<": ">>", ">>": "<<", "<->": "<->"}
+_LESSER_SIDES: Final = {"cube_lt": 0, "cube_le": 0, "cube_gt": 1, "cube_ge": 1}
+"""The argument that sorts first if an inequality holds."""
 
 
 @cache
@@ -105,11 +107,28 @@ class Shapes(OperatorClass):
         return self._encode((value,))[1:]  # strip the not-NULL marker
 
     def strategy(self, operator: Operator) -> Strategy | None:
+        if operator.function in _LESSER_SIDES:
+            is_lesser = _LESSER_SIDES[operator.function] == operator.side
+            return Strategy(
+                lambda _context, operand: self._compared(operand, is_lesser=is_lesser),
+                is_wide=True,
+                seeks=(0, len(self._widths)),
+            )
         name, extent = _operators().get((operator.proc, operator.side), ("", None))
         if extent is None or name not in _LIMITS:
             return None
         limits = _LIMITS[name]
         return Strategy(lambda _context, operand: self._region(limits, extent(operand)), seeks=(0, len(self._widths)))
+
+    def _compared(self, cube: Any, *, is_lesser: bool) -> Region:
+        """Cubes, the only shapes with a btree order, sort first by their left edges."""
+        limits = _Limits(None, _LEFT) if is_lesser else _Limits(_LEFT, None)
+        # If one edge is NaN, the key and the comparison disagree on which of the two is the left one.
+        with_nan = (
+            _starting_between(0, math.nan, math.nan),
+            _starting_between(len(self._widths) - 1, -math.inf, math.nan),
+        )
+        return Region((*self._region(limits, EXTENTS[oids.CUBE](cube)).stretches, *with_nan))
 
     def _region(self, limits: _Limits, edges: tuple[float, float]) -> Region:
         low = -math.inf if limits.low is None else _least(edges[limits.low])

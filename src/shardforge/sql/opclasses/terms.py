@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import TYPE_CHECKING, Any, Final
 
 from shardforge.encoding.keys import key_encoder, prefix_end
@@ -19,7 +19,7 @@ from shardforge.encoding.storedtypes import element_of, kind_of
 from shardforge.scheduler.yielding import each
 from shardforge.sql.opclasses.base import IndexedType, Operator, OperatorClass, QueryBuilder, Strategy, operator_class
 from shardforge.sql.opclasses.queries import KeyQuery, Region, Stretch, Term, either, every
-from shardforge.sql.pgdata import EQUAL, GREATER, LESS_EQUAL
+from shardforge.sql.pgdata import EQUAL, GREATER, GREATER_EQUAL, LESS_EQUAL
 from shardforge.sql.types import oids
 from shardforge.sql.types.contrib.query_int import query_tree
 from shardforge.sql.types.textsearch import BinaryOperator, Word, parse_query
@@ -316,8 +316,12 @@ def _descendants_query(_context: Any, path: str) -> KeyQuery:
     return Term(b"a" + path.encode()) if path else None
 
 
-def _ancestors_query(_context: Any, path: str) -> KeyQuery:
-    return either(Term(_shortened(b"e" + ancestor.encode())) for ancestor in ("", *_paths(path)))
+def _equal_query(_context: Any, path: str) -> KeyQuery:
+    return Term(_shortened(b"e" + path.encode()))
+
+
+def _ancestors_query(context: Any, path: str) -> KeyQuery:
+    return either(_equal_query(context, ancestor) for ancestor in ("", *_paths(path)))
 
 
 def _lquery_query(context: Any, query: str) -> KeyQuery:
@@ -330,6 +334,30 @@ def _any_lquery_query(context: Any, queries: Any) -> KeyQuery:
     return either(_lquery_query(context, query) for query in each(queries.elements) if query is not None)
 
 
+def _compared_query(comparison: int, path: str) -> KeyQuery:
+    """Return a key query for the paths on one side of a path. A path sorts directly before its descendants."""
+    if comparison == GREATER_EQUAL and not path:  # the empty path has no ancestor term
+        return None
+    if comparison > EQUAL:
+        start = b"a" + path.encode() + b"\0" * (comparison == GREATER)
+        return Region((Stretch(start, prefix_end(b"a")),))
+    # The descendants of the path's ancestors lie on both sides of it, so read the gaps between those terms.
+    ancestors = ["", *_paths(path)]
+    terms = [b"a" + ancestor.encode() for ancestor in ancestors]
+    gaps = Region(tuple([Stretch(before + b"\0", after) for before, after in pairwise(terms)]))
+    equal = ancestors if comparison == LESS_EQUAL else ancestors[:-1]
+    return either([gaps, *[_equal_query(None, ancestor) for ancestor in equal]])
+
+
+class _LabelPaths(Terms):
+    """An ltree column, whose terms also serve inequalities."""
+
+    def strategy(self, operator: Operator) -> Strategy | None:
+        if operator.comparison in (0, EQUAL):
+            return super().strategy(operator)
+        return Strategy(lambda _context, path: _compared_query(operator.comparison, path), is_wide=True)
+
+
 @operator_class("gist_ltree_ops")
 def _ltree(_column: IndexedType) -> Terms:
     asks: dict[tuple[str, int], QueryBuilder] = {
@@ -337,14 +365,14 @@ def _ltree(_column: IndexedType) -> Terms:
         ("ltree_isparent", 1): _descendants_query,
         ("ltree_isparent", 0): _ancestors_query,
         ("ltree_risparent", 1): _ancestors_query,
-        ("ltree_eq", 0): lambda _context, path: Term(_shortened(b"e" + path.encode())),
-        ("ltree_eq", 1): lambda _context, path: Term(_shortened(b"e" + path.encode())),
+        ("ltree_eq", 0): _equal_query,
+        ("ltree_eq", 1): _equal_query,
         ("lt_q_regex", 0): _any_lquery_query,
         ("lt_q_rregex", 1): _any_lquery_query,
         ("ltq_regex", 0): _lquery_query,
         ("ltq_rregex", 1): _lquery_query,
     }
-    return Terms(_ltree_terms, asks, exclusion_operators=("=",))
+    return _LabelPaths(_ltree_terms, asks, exclusion_operators=("=",))
 
 
 # ---- text search ---------------------------------------------------------------------------------

@@ -271,8 +271,8 @@ async def test_an_inverted_exclusion_constraint_may_include_the_shard_key(sessio
 
 
 async def test_an_index_that_is_less_effective_here_is_accepted_with_a_notice(session: Session) -> None:
-    await run_script(session, "CREATE EXTENSION cube; CREATE TABLE t (c cube, place tid)")
-    for column, words in (("c", "does not sort its rows"), ("place", "does not speed up")):
+    await run_script(session, "CREATE EXTENSION cube; CREATE TABLE t (c cube, place tid, places tid[])")
+    for column, words in (("c", "does not sort"), ("place", "does not sort"), ("places", "does not speed up")):
         session.notices.clear()
         await run(session, f"CREATE INDEX ON t ({column})")
         assert [words in notice.message for _, notice in session.notices] == [True]

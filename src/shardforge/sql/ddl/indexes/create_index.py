@@ -129,7 +129,7 @@ def _report_limits(ddl: Ddl, index: Index) -> None:
             ddl.notice(message, detail="Queries with these operators scan the table.")
         elif used is not None and index.method == "btree" and not own.is_ordered:
             message = f'index "{index.name}" does not sort its rows by class "{used.opcname}"'
-            ddl.notice(message, detail="It speeds up equalities, but not other comparisons or ORDER BY.")
+            ddl.notice(message, detail="It speeds up comparisons, but not ORDER BY.")
     if index.method in ("brin", "bloom") and len(index.columns) > 1:
         message = f'index "{index.name}" serves only queries with a condition on its first column'
         ddl.notice(message, detail="It is sorted by its columns in order. The other columns need separate indexes.")
