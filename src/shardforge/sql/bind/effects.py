@@ -131,7 +131,8 @@ def summary(value: Any) -> Effects:
     """The effects of everything under `value`."""
     found = 0
     for node in walk.nodes(value):
-        found |= of_node(node)
+        if type(node) is not tree.ColumnRef:
+            found |= of_node(node)
     return found
 
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from functools import cache
-from itertools import chain
+from itertools import chain, repeat
 from operator import is_not
 from typing import Any, cast, get_args
 
@@ -52,15 +52,25 @@ def nodes(value: Any) -> Iterator[Any]:
 
 
 def _collect(values: Iterable[Any], found: list[Any]) -> None:
+    """This is the planner's hottest loop, so columns and the pairs that define them take no call."""
     for value in values:
         kind: Any = type(value)
-        if kind in _LEAVES:
+        if kind is tree.ColumnRef:
+            found.append(value)
+        elif kind is tuple:
+            if len(value) == 2 and type(value[1]) is tree.ColumnRef and type(value[0]) is int:
+                found.append(value[1])
+            else:
+                _collect(value, found)
+        elif kind in _LEAVES:
             continue
-        if kind is tuple:
-            _collect(value, found)
         elif (names := branches(kind)) is not None:
             found.append(value)
-            if not len(found) % 256:
+            if isinstance(value, CachesNodes) and (below := getattr(value, "below", None)) is not None:
+                found += below
+                yield_point()
+                continue
+            if not len(found) % _NODES_PER_YIELD:
                 yield_point()
             for name in names:
                 inner = getattr(value, name)
@@ -88,6 +98,8 @@ _WITHOUT_NODES = re.compile(
 """Matches the annotations (which are strings) of fields that cannot hold nodes."""
 _SEQUENCES = (tuple, list)
 _LEAVES = frozenset((int, str, bool, float, bytes))
+_NODES_PER_YIELD = 61
+"""A prime, because columns are counted but never yield, and a repeating pattern must not skip every yield point."""
 ENDS = _LEAVES | {type(None), tree.ColumnRef, tree.OutputColumn}
 """The most common value types in a tree that have no children. Walks test for these to avoid a recursive call."""
 _KEPT_MAX = 256
@@ -137,7 +149,7 @@ def _facts(value: Any) -> tuple[frozenset[ColumnId], bool]:
 
 def has(value: Any, *kinds: type) -> bool:
     """Whether a node of one of `kinds` is under `value`."""
-    return any(issubclass(kind, kinds) for kind in set(map(type, nodes(value))))
+    return any(map(issubclass, set(map(type, nodes(value))), repeat(kinds)))
 
 
 def is_volatile(value: Any) -> bool:

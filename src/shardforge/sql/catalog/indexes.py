@@ -78,8 +78,9 @@ class IndexColumn(msgspec.Struct, frozen=True):
     @property
     def has_older_keys(self) -> bool:
         """Whether a later revision encodes this column's values differently."""
-        is_affected = self.operator_class in TRIGRAM_CLASSES or may_hold_citext(self.type_oid)
-        return is_affected and self.key_revision < KEYS_CHANGED
+        if self.key_revision >= KEYS_CHANGED:
+            return False
+        return self.operator_class in TRIGRAM_CLASSES or may_hold_citext(self.type_oid)
 
     @property
     def has_one_key_per_value(self) -> bool:

@@ -76,7 +76,7 @@ class Estimates:
     def __init__(self, catalog: CatalogSnapshot | None) -> None:
         self._catalog = catalog
         self._kept: dict[int, TableStatistics | None] = {}
-        """The statistics of the tables that the statement reads. Set by `finish`."""
+        """The statistics of the tables that the statement reads. `finish` completes them."""
         self._sources: dict[ColumnId, _Source] = {}
         self._copied: dict[ColumnId, ColumnId] = {}
         """Maps a column to the column whose values it copies, which may be in a subquery or a WITH query."""
@@ -141,7 +141,9 @@ class Estimates:
         return self._counted_rows(table) > 0
 
     def _table_statistics(self, table: Table) -> TableStatistics | None:
-        return self._kept[table.id] if self._catalog is None else self._catalog.statistics_of(table)
+        if self._catalog is not None and table.id not in self._kept:
+            self._kept[table.id] = self._catalog.statistics_of(table)
+        return self._kept[table.id]
 
     def _counted_rows(self, table: Table) -> float:
         statistics = self._table_statistics(table)

@@ -179,12 +179,8 @@ def _index_paths(context: ScanContext, places: KeyColumns, conditions: Sequence[
         rows = list_size(search.value) if search.many else 1.0
         access = Access(ctid_index(scan.table), region=(search,), asked=(search.condition,))
         yield Path(access, max(rows, 1.0), rows, frozenset((id(search.condition),)))
-    for index in scan.table.indexes:
+    for index in places.usable_indexes:
         yield_point()
-        if index.state != "public" and not index.primary:
-            continue
-        if not index.is_usable or is_stale(context.catalog, scan.table, index):
-            continue
         predicate = TRUE if index.predicate is None else over_scan(scan, index.predicate, context.catalog)
         guard = TRUE if predicate is TRUE else FALSE if predicate is None else guard_for(places, predicate, conditions)
         if predicate is None or guard is FALSE:
@@ -250,7 +246,7 @@ class _IndexPaths:
     def spanned(self, terms: Sequence[Term]) -> Iterator[Path]:
         """The paths through a sorted index."""
         index, space = self._index, self._space
-        shard = _shard_terms(space, terms)
+        shard = _shard_terms(space, terms) if space.shard_key else None
         if space.kind == "colocated" and shard is None:
             return
         terms = [*(shard or ()), *terms]  # put the shard terms first, so that the key uses the same values
@@ -394,7 +390,7 @@ def _match_terms(
 def _shard_terms(space: IndexSpace, terms: Sequence[Term]) -> list[Term] | None:
     """Return the terms that fix the shard key, if each of its columns has a single value or IS NULL."""
     single = {t.place: t for t in reversed(terms) if t.strategy == EQUAL and not t.many}
-    known = bool(space.shard_key) and all(attnum in single for attnum in space.shard_key)
+    known = all(attnum in single for attnum in space.shard_key)
     return [single[attnum] for attnum in space.shard_key] if known else None
 
 

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cached_property
 from itertools import takewhile
 from typing import Final, NamedTuple, cast
 
@@ -49,6 +50,7 @@ from shardforge.sql.plan.paths.array_bounds import ArrayBound
 from shardforge.sql.plan.paths.indexed import over_scan
 from shardforge.sql.plan.paths.prefixes import PrefixBound, prefix_bounds
 from shardforge.sql.plan.table_forms import space_of
+from shardforge.sql.stored.staleness import is_stale
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.orders import is_available, is_current, recorded, unrecorded, without_digest
 from shardforge.sql.types.collation.weights import WEIGHTS
@@ -120,6 +122,14 @@ class KeyColumns:
             for part in () if is_inverted(index) else index.columns:
                 if part.expression is not None or part.sort_keys:
                     self.add(part)
+
+    @cached_property
+    def usable_indexes(self) -> list[Index]:
+        """The indexes that are fully built and up to date, including the partial ones."""
+        assert self.catalog is not None, "only the planner chooses among indexes"
+        table = self.scan.table
+        built = (index for index in table.indexes if (index.state == "public" or index.primary) and index.is_usable)
+        return [index for index in built if not is_stale(self.catalog, table, index)]
 
     def add(self, part: IndexColumn) -> KeyColumn:
         """Register the value that an index column computes, and return its `KeyColumn`."""
