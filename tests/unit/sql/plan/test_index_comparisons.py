@@ -115,3 +115,72 @@ async def test_a_comparison_reads_few_rows(session: Session, sharding: str) -> N
         "place >= '(1498,1)'": 3,
     }
     await check_counts(session, "t", counts, spare=1)
+
+
+FIELDS: Final = {
+    "numeric": ("1", "1.0", "-1", "20", "NaN", ""),
+    "text": ("a", "B", "b", '""', "ab", ""),
+    'text COLLATE "en-x-icu"': ("a", "B", "b", '""', "ab", ""),
+    "text COLLATE caseless": ("a", "A", "B", "b", ""),
+    "tsvector": ("b", "aaaa", "a:1", "c", ""),
+}
+
+
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+@pytest.mark.parametrize("field", FIELDS)
+async def test_a_comparison_of_composites_finds_the_rows_of_a_scan(session: Session, field: str, sharding: str) -> None:
+    dice = Random(f"{field} {sharding}")
+    values = [f"({first},{second})" for first in ("-1", "0", "7", "") for second in FIELDS[field]]
+    index = dice.choice(("btree (v)", "btree (v DESC)", "btree (v record_image_ops, id)", "hash (v)"))
+    await run_script(
+        session,
+        f"""CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TYPE pair AS (a int, b {field}); CREATE TABLE t (id serial, v pair) WITH (sharding = '{sharding}');
+        INSERT INTO t (v) VALUES (NULL), {", ".join(f"('{value}')" for value in values)};
+        CREATE INDEX ON t USING {index}; SET enable_seqscan = off""",
+    )
+    forms = [f"v {image}{operator} $1" for operator in COMPARISONS for image in ("", "*")]
+    forms += ["$1 < v AND v <= $2", "v IN ($1, $2)", "v *= ANY (ARRAY[$1, $2, NULL])", "v <= ANY (ARRAY[$1, $2])"]
+    forms += ["v *= $1 OR v = $2", "v < $1 OR v = $2", "v > $1 AND v > $2"]
+    for form in forms:
+        condition = form.replace("$1", "$1::text::pair").replace("$2", "$2::text::pair")
+        for _ in range(4):
+            operands = tuple(dice.choices([*values, None], k=form.count("$")))
+            expected = await run(session, f"SELECT id FROM t WHERE ({condition})::int = 1 ORDER BY id + 0", operands)
+            found = await run(session, f"SELECT id FROM t WHERE {condition} ORDER BY id + 0", operands)
+            assert found == expected, (index, form, operands)
+
+
+@pytest.mark.parametrize("sharding", ["range", "hash"])
+async def test_a_comparison_of_composites_reads_few_rows(session: Session, sharding: str) -> None:
+    await run_script(
+        session,
+        f"""CREATE TYPE pair AS (a int, b numeric); CREATE TYPE label AS (name text COLLATE "en-x-icu");
+        CREATE TABLE t (v pair PRIMARY KEY, hashed pair, named label) WITH (sharding = '{sharding}');
+        INSERT INTO t SELECT (n, 1)::pair, (n, NULL)::pair, ROW(n)::label FROM generate_series(1, {ROWS}) n;
+        CREATE INDEX ON t USING hash (hashed); CREATE INDEX ON t (named); ANALYZE t""",
+    )
+    counts = {
+        "v = '(5,1.0)'::pair": 1,
+        "v *= '(5,1.0)'::pair": 0,
+        "v *= '(5,1)'::pair": 1,
+        "v < (5, 1)::pair": 4,
+        "(1498, 0)::pair <= v": 3,
+        "hashed = '(5,)'::pair": 1,
+        "hashed IN ('(5,)'::pair, '(6,)'::pair)": 2,
+        "named = '(7)'::label": 1,
+    }
+    await check_counts(session, "t", counts, spare=1)
+    await check_counts(session, "t a JOIN t b USING (hashed)", {"a.v = '(5,1)'::pair": 1}, spare=1)
+    await run(session, "ALTER TYPE pair ADD ATTRIBUTE c int")
+    await check_counts(session, "t", {"v = '(5,1,)'::pair": 1, "hashed = '(5,,)'::pair": 1}, spare=0)
+
+
+async def test_rows_of_a_table_are_found_after_it_gains_a_column(session: Session) -> None:
+    await run_script(
+        session,
+        """CREATE TABLE shape (a int); CREATE TABLE t (v shape); CREATE INDEX ON t (v);
+        INSERT INTO t SELECT ROW(n)::shape FROM generate_series(1, 400) n; ANALYZE t""",
+    )
+    await run(session, "ALTER TABLE shape ADD b int")
+    await check_counts(session, "t", {"v = '(5,)'::shape": 1}, spare=0)

@@ -22,12 +22,15 @@ from functools import cached_property
 from itertools import takewhile
 from typing import Final, NamedTuple, cast
 
-from shardforge.encoding.storedtypes import element_of, form_of, kind_of
+from shardforge.encoding.keys import can_be_key
+from shardforge.encoding.storedtypes import element_of, form_of, is_composite, kind_of
 from shardforge.scheduler.yielding import yield_point
+from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.bind.tree.node import tree_node
-from shardforge.sql.catalog.indexes import Index, IndexColumn
+from shardforge.sql.catalog.descriptors import fields_of
+from shardforge.sql.catalog.indexes import KEYS_CHANGED, Index, IndexColumn
 from shardforge.sql.catalog.keyspace import IndexSpace
 from shardforge.sql.catalog.operator_classes import is_inverted
 from shardforge.sql.catalog.snapshot import CatalogSnapshot
@@ -107,7 +110,7 @@ class KeyColumns:
     """Numbers the columns and index expressions of one scan, and caches the terms of conditions and the index keys."""
 
     def __init__(self, scan: tree.Scan, catalog: CatalogSnapshot | None = None) -> None:
-        """`catalog` may be omitted if only terms on plain columns are needed."""
+        """`catalog` may be omitted if only terms on plain columns that are not composite are needed."""
         self.scan, self.catalog = scan, catalog
         self.own = frozenset(column for column, _ in scan.columns)
         self.never_null = {column.id for column in scan.table.columns if column.never_stores_null}
@@ -267,6 +270,9 @@ def _bounds(term: Term) -> bool:
 
 def _terms(places: KeyColumns, condition: Expression) -> Iterator[Term]:
     match condition:
+        case tree.ScalarArrayOp(proc=proc, left=left, array=array, use_or=True) if left.type == oids.RECORD:
+            if strategy_of(proc) == EQUAL:
+                yield from _from_composites(places, Comparison(EQUAL, left, array), condition)
         case tree.ScalarArrayOp():
             yield from _from_list(places, condition)
         case tree.NullTest(arg=arg, negated=False, row=False) if (place := places.of(arg)) is not None:
@@ -294,6 +300,9 @@ def _from_flag(places: KeyColumns, flag: Expression, condition: Expression, *, v
 
 def _from_comparison(places: KeyColumns, comparison: Comparison, condition: Expression) -> Iterator[Term]:
     strategy, left, right = comparison
+    if left.type == oids.RECORD:
+        yield from _from_composites(places, comparison, condition)
+        return
     (place, order), (value, _) = places.ordered(left), without_key(right)
     if place is None or not places.is_known(value):
         return
@@ -307,6 +316,32 @@ def _from_comparison(places: KeyColumns, comparison: Comparison, condition: Expr
         else:
             limit = counterpart(value, place.type, "low" if strategy > EQUAL else "high")
             yield Term(place.number, strategy, limit, condition, exact=False)
+
+
+def _from_composites(places: KeyColumns, comparison: Comparison, condition: Expression) -> Iterator[Term]:
+    """Yield the term of a comparison of two values of one composite type, which the operators take as `record`.
+
+    The term is not exact, because `*=` distinguishes some values that have equal keys.
+    """
+    catalog = places.catalog
+    if catalog is None or catalog.database.revision < KEYS_CHANGED:  # the keys of a citext field may be outdated
+        return
+    place, value = places.keyed(without_relabel(comparison.left)), without_relabel(comparison.right)
+    many = isinstance(condition, tree.ScalarArrayOp)
+    if place is None or not is_composite(place.type) or not places.is_known(value):
+        return
+    is_served = comparison.strategy == EQUAL or _sorts_as_keys(catalog, place.type, condition)
+    if is_served and place.type == (element_of(value.type) if many else value.type):
+        yield Term(place.number, comparison.strategy, value, condition, many=many, exact=False)
+
+
+def _sorts_as_keys(catalog: CatalogSnapshot, type_oid: int, condition: Expression) -> bool:
+    """Whether an inequality orders a composite type as its keys do. `*<` has an order of its own."""
+    function = pgdata.proc_by_oid(condition.proc) if isinstance(condition, tree.Call) else None
+    row = catalog.row_type(type_oid)
+    if row is None or function is None or function.prosrc.startswith("record_image_"):
+        return False
+    return all(can_be_key(field.type_oid) and keys_are_ordered(field.type_oid) for field in fields_of(row))
 
 
 def _from_list(places: KeyColumns, condition: tree.ScalarArrayOp) -> Iterator[Term]:
