@@ -1,22 +1,17 @@
-"""Defines the nodes of a physical plan.
-
-A node has output columns, an estimated row count and a cost. `execute.compiler` turns it into operators, and `explain`
-into text. A node does not know its parent, and its expressions refer to its inputs' columns.
-"""
+"""Defines the plan nodes that read, join, group and sort rows."""
 
 from __future__ import annotations
 
 from dataclasses import field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.tree import ColumnId, Expression
-from shardforge.sql.bind.tree.node import plan_node, tree_node
+from shardforge.sql.bind.tree.node import plan_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualTable
 from shardforge.sql.plan.accesses import Access, Advice, Count, Search
-from shardforge.sql.plan.table_changes import TableChange
 from shardforge.sql.types.collation.values import Order
 
 type Top = tuple[Expression | None, Expression | None]
@@ -484,131 +479,3 @@ class With(Node):
 
     ctes: tuple[CtePlan, ...]
     body: Node
-
-
-# ---------------------------------------------------------------- changes
-
-
-@tree_node
-class RowValues:
-    """Expressions on the rows being modified. If they have subqueries, `plan` computes them over GivenRows."""
-
-    expressions: tuple[Expression, ...]
-    given: tuple[ColumnId, ...] = ()
-    plan: Node | None = None
-
-
-@tree_node
-class RowTests:
-    """The checks that policies or check options apply to rows, and the values of their conditions."""
-
-    tests: tuple[tree.RowTest, ...]
-    values: RowValues
-
-
-@plan_node
-class Insert(Node):
-    """INSERT; `returning` is a plan over GivenRows when it has subqueries."""
-
-    statement: tree.Insert
-    source: Node
-    change: TableChange
-    returning: Node | None
-    given: tuple[ColumnId, ...] = ()
-    where: RowValues | None = None
-    assigned: RowValues | None = None
-    """The condition and the values of ON CONFLICT DO UPDATE, over the existing row and the proposed row."""
-    tests: RowTests | None = None
-    options: RowTests | None = None
-    visible: RowTests | None = None
-    met: RowTests | None = None
-    """Policy checks on the conflicting row: `visible` runs before the DO UPDATE condition, and `met` after it."""
-    updated: RowTests | None = None
-    """Checks on the updated version of the conflicting row."""
-
-
-@plan_node
-class Update(Node):
-    """UPDATE."""
-
-    statement: tree.Update
-    source: Node
-    change: TableChange
-    returning: Node | None
-    given: tuple[ColumnId, ...] = ()
-    tests: RowTests | None = None
-    options: RowTests | None = None
-    met: RowTests | None = None
-    """Checks on the old rows, for MERGE."""
-
-
-@plan_node
-class Delete(Node):
-    """DELETE."""
-
-    statement: tree.Delete
-    source: Node
-    change: TableChange
-    returning: Node | None
-    given: tuple[ColumnId, ...] = ()
-    met: RowTests | None = None
-    """As for `Update`."""
-
-
-Modification = Insert | Update | Delete
-
-
-@plan_node
-class Merge(Node):
-    """MERGE: see `tree.Merge`."""
-
-    merged: CtePlan
-    changes: tuple[Modification, ...]
-    key: ColumnId
-    which: ColumnId
-    places: tuple[int, ...]
-    changing: tuple[int, ...]
-
-
-def all_below(node: Node) -> list[Node]:
-    """Return the node and all its descendants."""
-    found = [node]
-    for one in found:
-        found += children(one)
-    return found
-
-
-def children(node: Any) -> tuple[Node, ...]:
-    """Return a node's direct children, in EXPLAIN order."""
-    match node:
-        case TableScan():
-            return ()
-        case Project() | Limit() | Sort():
-            return (node.input,)
-        case Apply(input=inner, plan=plan):
-            return (inner, plan)
-        case HashJoin() | NestedLoop() | SetOperation():
-            return (node.left, node.right)
-        case IndexJoin(left=left, scan=scan, hashed=hashed):
-            return (left, scan) if hashed is None else (left, scan, hashed.right)
-        case Parameter(input=inner, value=value):
-            return (inner, value)
-        case Branch(then=then, otherwise=otherwise):
-            return (then, otherwise)
-        case Race(scan=scan, rivals=rivals):
-            return (scan, *(rival.plan for rival in rivals))
-        case Append(inputs=inputs) | Choice(plans=inputs) | Lead(plans=inputs):
-            return inputs
-        case NearestScan(scan=scan):
-            return (scan,)
-        case VectorScan(scan=scan, race=race):
-            return (race or scan,)
-        case With(ctes=ctes, body=body):
-            plans = [plan for cte in ctes for plan in (cte.plan, cte.step) if plan is not None]
-            return (*plans, body)
-        case Insert(source=source) | Update(source=source) | Delete(source=source):
-            return (source,)
-        case Merge(merged=merged, changes=changes):
-            return (merged.plan, *changes)
-    below: Node | None = getattr(node, "input", None)
-    return () if below is None else (below,)
