@@ -81,16 +81,16 @@ class ColumnIds:
         return ColumnId(self._last)
 
 
-_WITHOUT_COLUMNS = (tree.ColumnRef, tree.OutputColumn, tree.Param, tree.Const, tree.Call)
+_WITHOUT_COLUMNS: Final = frozenset((*walk.EXPRESSIONS, tree.OutputColumn))
 """Node kinds that define no columns. Most nodes are of these kinds."""
 
 
 def _all_ids(statement: Any) -> set[ColumnId]:
     found: set[ColumnId] = set()
     for node in walk.nodes(statement):
-        if isinstance(node, tree.ColumnRef):
+        if type(node) is tree.ColumnRef:
             found.add(node.column)
-        if isinstance(node, _WITHOUT_COLUMNS):
+        if type(node) in _WITHOUT_COLUMNS:
             continue
         found.update(_made_by(node))
         for name in ("row", "old", "existing", "excluded"):
@@ -148,7 +148,7 @@ def padded_columns(relation: Relation) -> set[ColumnId]:
 
 def defined(value: Any) -> set[ColumnId]:
     """Return all columns that the nodes under `value` define."""
-    return {column for node in walk.nodes(value) if not isinstance(node, _WITHOUT_COLUMNS) for column in _made_by(node)}
+    return {column for node in walk.nodes(value) if type(node) not in _WITHOUT_COLUMNS for column in _made_by(node)}
 
 
 def _made_by(node: Any) -> Iterable[ColumnId]:
