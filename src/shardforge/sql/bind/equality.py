@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from shardforge.sql.bind import tree
 from shardforge.sql.bind.walk import field_names
+from shardforge.sql.catalog.descriptors import Table
 
 _DEFINING_PAIRS: Final = {
     (tree.Scan, "columns"),
@@ -61,6 +62,8 @@ class _Renaming:
         kind = type(a)
         if kind is not type(b):
             return False
+        if kind is Table and a is b:
+            return True
         if kind is tuple:
             return len(a) == len(b) and all(map(self.alike, a, b))
         names = field_names(kind)

@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any, Final
 
 from shardforge.sql.execute.adaptive.branches import GuardTests
+from shardforge.sql.execute.adaptive.choice import Winners
 from shardforge.sql.execute.attempts import Attempts
 from shardforge.sql.execute.compiler import Compiler
 from shardforge.sql.execute.context import (
@@ -230,7 +231,7 @@ class Executable:
         if precautions.may_retry:
             assert context.transaction is not None, "a statement that locks rows is in a transaction"
             attempts = Attempts(context.session, context.transaction, has_savepoint=precautions.needs_savepoint)
-        retries = 0
+        retries, winners = 0, Winners() if precautions.may_retry else None
         try:
             while True:
                 run = self._new_run(context, params, planning)
@@ -247,6 +248,7 @@ class Executable:
                     run.memo[FirstLocks] = first_locks
                 if attempts is not None:
                     run.memo[Attempts] = attempts
+                    run.memo[Winners] = winners
                 try:
                     result = await (with_changes(work, run) if precautions.keeps_with else work(run))
                 except Restart:
@@ -332,6 +334,8 @@ class Executable:
             return
         run = self._new_run(context, params, planning, wanted)
         run.resumes = resumes
+        if resumes:
+            run.memo[Winners] = Winners()
         goal = wanted if wanted > 0 else 1 if wanted == AS_FETCHED else ALL_ROWS
         query = None if context.large is None else self._large_query
         source = self._batches(run, goal) if query is None else self._batches_or_columns(run, query, goal, wanted)

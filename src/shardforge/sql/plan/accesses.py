@@ -123,6 +123,19 @@ class Count(NamedTuple):
     plan: int
 
 
+class CommonValues(NamedTuple):
+    """A run-time test by which a `nodes.Lead` runs its last plan: whether `value` has one of `keys` as its encoding.
+
+    If `many`, the value is an array, and any of its elements may have one. EXPLAIN does not print the keys, because
+    they come from statistics that the user may not be allowed to read.
+    """
+
+    value: Expression
+    many: bool
+    type: int
+    keys: frozenset[bytes]
+
+
 class Advice(NamedTuple):
     """The keys of an index that is worth suggesting if its `conditions` select at most `share_max` of the table."""
 

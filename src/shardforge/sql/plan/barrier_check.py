@@ -69,7 +69,7 @@ _INPUTS: Final[dict[type, tuple[str, ...]]] = {
     nodes.With: ("ctes", "body"),
 }
 """The known kinds of row-producing nodes, with the fields that hold their inputs."""
-_UNCHECKED: Final = frozenset(("top", "limit", "offset", "asked", "indexed", "counts", "within", "leading"))
+_UNCHECKED: Final = frozenset(("top", "limit", "offset", "asked", "indexed", "counts", "common", "within", "leading"))
 """The fields that are not evaluated per row, or that duplicate part of another node."""
 _AT_START: Final = ("access", "guard")
 """The fields that are evaluated once, before a node reads its first row."""

@@ -167,7 +167,8 @@ class Estimates:
             column = self._copied.get(column)
         return column is not None and column in self._sources and self._sources[column].attnum in CTID_COLUMNS
 
-    def _statistics(self, expression: Expression) -> ColumnStatistics | None:
+    def of_column(self, expression: Expression) -> ColumnStatistics | None:
+        """Return the statistics of the table column from which an expression originates."""
         source = self._source(expression)
         statistics = None if source is None else self._table_statistics(source.table)
         return None if source is None or statistics is None else statistics.columns.get(source.attnum)
@@ -180,7 +181,7 @@ class Estimates:
         rows = self.table_rows(source.table)
         if source.attnum in CTID_COLUMNS or any(_is_key(index, source.attnum) for index in source.table.indexes):
             return rows
-        statistics = self._statistics(expression)
+        statistics = self.of_column(expression)
         if statistics is not None:
             return max(statistics.distinct, 1.0)
         return 2.0 if expression.type == oids.BOOL else max(rows / 10, DEFAULT_DISTINCT)
@@ -194,7 +195,7 @@ class Estimates:
 
     def width(self, columns: Iterable[ColumnId]) -> int:
         """Estimate the width of a row in bytes."""
-        found = (self._statistics(tree.ColumnRef(column, 0)) for column in columns)
+        found = (self.of_column(tree.ColumnRef(column, 0)) for column in columns)
         return sum(_WIDTH if statistics is None else statistics.width for statistics in found)
 
     # ---- conditions ------------------------------------------------------------------------------
@@ -231,7 +232,7 @@ class Estimates:
             case tree.BoolOp(op="not", args=(arg,)):
                 return 1.0 - self.share((arg,))
             case tree.NullTest(arg=arg, negated=negated):
-                statistics = self._statistics(arg)
+                statistics = self.of_column(arg)
                 nulls = _NULL_SHARE if statistics is None else statistics.null_share
                 return 1.0 - nulls if negated else nulls
             case tree.Const(value=value):
@@ -257,9 +258,9 @@ class Estimates:
         return comparison
 
     def _equal(self, column: Expression, value: Expression) -> float:
-        statistics, distinct = self._statistics(column), self.distinct(column)
+        statistics, distinct = self.of_column(column), self.distinct(column)
         if self._source(value) is not None:
-            sides = (statistics, self._statistics(value))
+            sides = (statistics, self.of_column(value))
             non_null = math.prod(1.0 - side.null_share for side in sides if side is not None)
             return max(non_null, _NON_NULL_MIN) / max(distinct, self.distinct(value))
         if statistics is None:
@@ -285,7 +286,7 @@ class Estimates:
 
     def _bound_share(self, comparison: Comparison) -> float | None:
         """Estimate the selectivity of a bound. Returns None if its value is unknown."""
-        statistics = self._statistics(comparison.left)
+        statistics = self.of_column(comparison.left)
         bound, order = without_key(comparison.right)
         key = None if statistics is None else _key(statistics, bound)
         if statistics is None or key is None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+
+import pytest
+
 from shardforge.sql.session.session import Session
 from tests.fixtures import session_after
 from tests.inprocess import run, run_script
@@ -112,3 +116,74 @@ async def test_a_search_leads_if_it_is_only_somewhat_cheaper_for_ten_rows(sessio
     ids, keys = await ids_and_keys(session, query, "w29", 26, 28)
     assert ids == [29]
     assert keys < FEW
+
+
+async def test_a_join_does_not_start_from_a_common_value(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE offer (id int PRIMARY KEY, seller int, region varchar);
+            CREATE TABLE alert (id int PRIMARY KEY, offer int, state text);
+            INSERT INTO offer SELECT n, s, 'r' || s FROM generate_series(1, {12 * ROWS}) n,
+                LATERAL (SELECT CASE WHEN n % 2 = 1 THEN 1 ELSE n END) q (s);
+            INSERT INTO alert SELECT n, n * 5, CASE WHEN n % 25 = 0 THEN 'open' ELSE 's' || n % 10 END
+                FROM generate_series(1, {2 * ROWS}) n;
+            CREATE INDEX ON offer (seller); CREATE INDEX ON offer (region); CREATE INDEX ON alert (offer);
+            ANALYZE offer, alert""",
+    )
+    joined = "SELECT a.id FROM alert a JOIN offer o ON o.id = a.offer WHERE state = 'open' AND {} ORDER BY a.id + 0"
+    for condition, common, rare in (
+        ("seller = $1", 1, 250),
+        ("$1 = region", "r1", "r250"),
+        ("seller IN ($1, -1)", 1, 250),
+        ("region IN ($1, 'none')", "r1", "r250"),
+    ):
+        for value, expected, most in (common, range(25, 2 * ROWS, 50), 2.2 * ROWS), (rare, [50], FEW), (None, [], FEW):
+            ids, keys = await ids_and_keys(session, joined.format(condition), value)
+            assert ids == list(expected), (condition, value)
+            assert keys < most, (condition, value)
+
+
+async def test_a_subquery_in_all_arms_of_an_or_is_tested_before_the_join(session: Session) -> None:
+    absent = "NOT EXISTS (SELECT 1 FROM stock s WHERE s.id = p.id AND s.variant > {} AND s.id NOT IN (-1, -2) LIMIT 1)"
+    query = """SELECT v.id FROM product p LEFT JOIN variant v ON v.product = p.id
+        WHERE p.id <= 300 AND ({} AND p.state = 'rare' OR {} AND v.made <> 13) ORDER BY 1"""
+    for first, second, values in (14, 14, ()), ("$1", "$1", (14,)), ("$1", "$2", (14, 14)):
+        ids, keys = await ids_and_keys(session, query.format(absent.format(first), absent.format(second)), *values)
+        assert ids == [*range(1, 15)]
+        assert keys < 2 * ROWS, first
+    for first, second, expected in (14, 4, [1, 2, 3, 4, 13, 14]), (4, 14, [*range(1, 13), 14]):
+        assert (await ids_and_keys(session, query.format(absent.format(first), absent.format(second))))[0] == expected
+        both = query.format(absent.format("$1"), absent.format("$2"))
+        assert (await ids_and_keys(session, both, first, second))[0] == expected
+
+
+@pytest.mark.parametrize("by_cursor", [False, True])
+async def test_a_retry_picks_the_same_rows_among_ties(session: Session, other: Session, by_cursor: bool) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE job (id int PRIMARY KEY, rank int, note text);
+            CREATE TABLE tag (id int PRIMARY KEY, job int, name int);
+            INSERT INTO job SELECT n, n / 400 FROM generate_series(1, {4 * ROWS}) n;
+            INSERT INTO tag SELECT -n, n, CASE WHEN n BETWEEN 101 AND 108 THEN 9 ELSE n % 2 END
+                FROM generate_series(1, {4 * ROWS}) n;
+            CREATE INDEX ON job (rank); CREATE INDEX ON tag (job); CREATE INDEX ON tag (name); ANALYZE job, tag""",
+    )
+    page = "SELECT j.id FROM job j JOIN tag t ON t.job = j.id WHERE name = $1 ORDER BY rank LIMIT 3 FOR UPDATE OF j"
+
+    async def locked(name: int) -> list[int]:
+        await run(session, "BEGIN")
+        if by_cursor:
+            await run(session, f"DECLARE c CURSOR FOR {page}", (name,))
+        rows = await (run(session, "FETCH ALL FROM c") if by_cursor else run(session, page, (name,)))
+        return sorted(n for (n,) in rows)
+
+    await locked(0)  # a page that fills at once, so that the next execution starts with the walk
+    await run(session, "COMMIT")
+    await run_script(other, "BEGIN; UPDATE job SET note = 'changed' WHERE id = 103")
+    waiting = asyncio.ensure_future(locked(9))
+    while not (await run(other, "SELECT count(*) FROM pg_locks WHERE NOT granted"))[0][0]:
+        assert not (await asyncio.wait([waiting], timeout=0.01))[0], "the page includes the changed row"
+    await run(other, "COMMIT")
+    returned = await waiting
+    free = await run(other, "SELECT id FROM job WHERE id BETWEEN 101 AND 108 FOR UPDATE SKIP LOCKED")
+    assert sorted(set(range(101, 109)) - {n for (n,) in free}) == returned

@@ -10,6 +10,9 @@ the rows of the first fetch, and the winner goes on without a budget.
 Two cheap tests can correct the planner's choice of the first plan. If that is a sort which is certain to be slow, the
 other plan gets a short *trial* before it. And a count of the entries that the sort would read lets it start at once if
 there are few.
+
+The plans may order ties differently. A statement that locks rows and then restarts therefore begins with the attempt
+that won before, or it would lock other rows and keep the first ones too.
 """
 
 from __future__ import annotations
@@ -31,6 +34,13 @@ SHORT_ROWS: Final = 128
 """After an execution that reads at most this many rows, the next one counts no entries."""
 TRIAL: Final = -1
 """The number of the attempt that is a trial. Like every odd attempt, it runs the second plan."""
+
+
+class Winners:
+    """The attempt that won each `Choice` of a statement that may restart."""
+
+    def __init__(self) -> None:
+        self.attempts: dict[Operator, int] = {}
 
 
 class Choice(Operator):
@@ -66,7 +76,10 @@ class Choice(Operator):
         outer_budget = run.budget
         params_hash = hash(tuple([value for value in run.params if type(value) is int or type(value) is str]))
         attempt = self._winning_attempts.get(params_hash, self._first_attempt)
-        if attempt == self._first_attempt and not self._was_short and await self._sorts_few(run):
+        winners: Winners | None = run.memo.get(Winners)
+        if winners is not None and (run.retries or run.resumes) and self in winners.attempts:
+            attempt = winners.attempts[self]
+        elif attempt == self._first_attempt and not self._was_short and await self._sorts_few(run):
             attempt = self._sorting
         seen_before = run.seen
         while True:
@@ -86,6 +99,8 @@ class Choice(Operator):
                 if len(self._winning_attempts) >= REMEMBERED_MAX:
                     self._winning_attempts.clear()
                 self._winning_attempts[params_hash] = attempt
+            if winners is not None:
+                winners.attempts[self] = attempt
             return found
 
     def _budget_of(self, attempt: int, limit: int) -> int:

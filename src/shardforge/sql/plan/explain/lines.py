@@ -121,11 +121,13 @@ class _Explainer:
                     f", and first for up to {trial} rows" if trial else ", and first for few rows" if counts else ""
                 )
                 yield from (("", first), (f"Rival plan after {budget} rows{before}", second))
-            case nodes.Lead(plans=plans, counts=counts):
-                limits = {count.plan: count.most for count in counts}
+            case nodes.Lead(plans=plans, counts=counts, common=common):
+                tests = {count.plan: f"its first scan has up to {count.most} rows" for count in counts}
+                if common is not None:
+                    tests[len(plans) - 1] = f"{self.text.of(common.value)} is a common value"
                 yield "", plans[0]
                 for number, plan in enumerate(plans[1:], 1):
-                    yield f"Rival join if its first scan has up to {limits[number]} rows", plan
+                    yield f"Rival join if {tests[number]}", plan
             case nodes.Race(scan=scan, rivals=rivals, counts_first=counts_first):
                 first_rival, *later = (rival.plan for rival in rivals)
                 yield "", first_rival if counts_first else scan

@@ -5,6 +5,9 @@ The planner assumes a tenth, and at that selectivity a full scan of the other ta
 lookups would be far faster. So the join is planned again, starting from each such input and assuming that it has FEW
 rows. At run time, the input's index entries are counted to choose among the plans.
 
+The opposite case is an equality whose value is far more common than average (`skew`). The join is planned again with
+that input as large as the most common value makes it. The statistics list such values, so nothing is counted.
+
 An input whose scan tests a guard (`nodes.Branch`) is estimated as if that guard were false. The join is planned again
 for the rows that remain if it is true, and the same guard chooses between the two plans.
 """
@@ -21,9 +24,10 @@ from shardforge import limits
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import Expression
 from shardforge.sql.plan import nodes, steps
-from shardforge.sql.plan.accesses import Access, Count
+from shardforge.sql.plan.accesses import Access, CommonValues, Count
 from shardforge.sql.plan.context import PlanContext
 from shardforge.sql.plan.costs import cost_of_first
+from shardforge.sql.plan.joins.skew import skews
 from shardforge.sql.plan.lazy import LazyColumn, leaves
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.terms import may_fail
@@ -61,24 +65,60 @@ class Beginning(NamedTuple):
 
     node: Node
     join: Callable[[Node], Node | None]
+    avoid: Callable[[float], Node | None]
+    """Finds the best join that starts elsewhere, if this input has the given multiple of its estimated rows."""
 
 
-def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Iterable[Beginning]) -> Node:
-    """Add to `best`, the plan for `rows` rows, a rival for each input that may be far smaller than estimated."""
+type Beginnings = Callable[[], list[Beginning]]
+"""Lists the inputs that may come first. Most joins never need them."""
+
+
+def with_rivals(context: PlanContext, best: Node, rows: float, beginnings: Beginnings) -> Node:
+    """Add to `best`, the plan for `rows` rows, rivals for the inputs that may be far from their estimated size."""
+    plan, cost = best, cost_of_first(best, rows)
     if best.cost >= COST_MIN:
-        candidates = list(beginnings)
-        return _with_guards(_with_leads(context, best, rows, candidates), candidates)
-    cost = cost_of_first(best, rows)
-    if cost >= RISKY_COST_MIN and all(map(_is_open_ended, own := _measures(best))):
-        return _with_counts(best, own, cost, _other_leads(context, own, beginnings))
-    return best
+        plan = _with_leads(context, best, rows, beginnings())
+    elif cost >= RISKY_COST_MIN and all(map(_is_open_ended, own := _measures(best))):
+        plan = _with_counts(best, own, cost, _other_leads(context, own, beginnings()))
+    if rows == math.inf:  # a common value only helps to fill a LIMIT
+        plan = _with_common(context, plan, best, beginnings)
+    return _with_guards(plan, beginnings()) if best.cost >= COST_MIN else plan
+
+
+def _with_common(context: PlanContext, plan: Node, best: Node, beginnings: Beginnings) -> Node:
+    """Add a rival for the common values of an equality to `plan`, which is `best` or a `Lead` that starts with it."""
+    found = (skew for scan in _whole_scans(best) for skew in skews(context.estimates, scan))
+    skew = max(found, key=lambda one: one.added_cost(one.factor), default=None)
+    if skew is None or (added := skew.added_cost(skew.factor)) < COST_MIN:
+        return plan
+    own = next((one for one in beginnings() if _same(_measures(one.node), [(skew.scan,)])), None)
+    if own is None or all(one is own or _GAIN_MIN * one.node.cost > best.cost + added for one in beginnings()):
+        return plan
+    rival = own.avoid(skew.factor)
+    if rival is None or not (common := skew.costing(_GAIN_MIN * rival.cost - best.cost)).keys:
+        return plan
+    if isinstance(plan, nodes.Lead) and plan is not best:
+        return _lead([*plan.plans, rival], plan.counts, common)
+    return _lead([plan, rival], (), common)
+
+
+def _whole_scans(node: Node) -> Iterator[nodes.TableScan]:
+    """Yield the scans that a join reads completely, whatever its other inputs return."""
+    if isinstance(node, nodes.Join):
+        yield from _whole_scans(node.left)
+        if isinstance(node, nodes.HashJoin) or (isinstance(node, nodes.NestedLoop) and not node.lateral):
+            yield from _whole_scans(node.right)
+    elif isinstance(node, nodes.Filter | nodes.Project | nodes.Distinct):
+        yield from _whole_scans(node.input)
+    elif isinstance(node, nodes.TableScan):
+        yield node
 
 
 def _with_guards(best: Node, beginnings: list[Beginning]) -> Node:
     """Add a rival for each guard under which an input has far fewer rows."""
     guarded = [(side.cost, guard, side, one) for one in beginnings for guard, side in _guarded_sides(one.node)]
     sides: list[tuple[Expression, Node]] = []
-    for _, guard, side, (first, join) in sorted(guarded, key=lambda found: found[0])[:RIVALS_MAX]:
+    for _, guard, side, (first, join, _) in sorted(guarded, key=lambda found: found[0])[:RIVALS_MAX]:
         rival = join(replace(first, rows=min(first.rows, side.rows), startup=side.startup, cost=side.cost))
         if rival is not None and 2 * rival.cost <= best.cost:
             sides.append((guard, rival))
@@ -126,7 +166,7 @@ def _has_one_bound(access: Access) -> bool:
 
 def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginnings: list[Beginning]) -> Node:
     plans, counts = [best], list[Count]()
-    for first, join in beginnings[:RIVALS_MAX]:
+    for first, join, _ in beginnings[:RIVALS_MAX]:
         rival = join(replace(first, rows=float(FEW), startup=0.0, cost=first.cost * FEW / first.rows))
         if rival is not None and _GAIN_MIN * rival.cost <= cost:
             limit = int(FEW * cost / rival.cost / 2)
@@ -137,9 +177,14 @@ def _with_counts(best: Node, best_measures: list[_Measure], cost: float, beginni
     # Count the first input of the best plan too, because it may be even smaller than those of the rivals.
     limited = ((measure, int(sum(scan.rows for scan in measure) * cost / best.cost / 2)) for measure in best_measures)
     counts[:0] = [_count(measure, limit, 0) for measure, limit in limited if limit >= FEW]
+    return _lead(plans, tuple(counts), None)
+
+
+def _lead(plans: list[Node], counts: tuple[Count, ...], common: CommonValues | None) -> Node:
+    best = plans[0]
     columns = tuple(column for column in best.columns if all(column in plan.columns for plan in plans))
     aligned = tuple(steps.with_columns(plan, columns) for plan in plans)
-    return nodes.Lead(columns=columns, plans=aligned, counts=tuple(counts), **steps.streaming(best))
+    return nodes.Lead(columns=columns, plans=aligned, counts=counts, common=common, **steps.streaming(best))
 
 
 def counts_before_walk(context: PlanContext, sorting: Node, walk_cost: float) -> tuple[Count, ...]:
@@ -175,7 +220,7 @@ def _estimated_counts(context: PlanContext, node: Node) -> list[Count]:
     while isinstance(node, nodes.Sort | nodes.Project | nodes.Distinct | nodes.Aggregate):
         node = node.input
     if isinstance(node, nodes.Lead):
-        return list(node.counts)
+        return list(node.counts) or _estimated_counts(context, node.plans[0])
     varying = (measure for measure in _measures(node) if _varies(context, measure))
     return [_count(measure, int(sum(scan.rows for scan in measure)), 0) for measure in varying]
 
@@ -210,6 +255,8 @@ def _measures(node: Node) -> list[_Measure]:
         parts = [_measures(part) for part in node.inputs]
         return [tuple(chain(*(part[0] for part in parts)))] if parts and all(parts) else []
     below = nodes.children(node) if isinstance(node, _PASS_THROUGH) else ()
+    if isinstance(node, nodes.Lead) and node.common is not None:
+        below = below[:-1]  # a small first input does not make that rival run
     return [measure for one in below for measure in _measures(one)]
 
 

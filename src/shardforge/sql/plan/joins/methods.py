@@ -49,12 +49,20 @@ class Step:
     """One input with its join conditions. It plans the input once per method, and reuses that for any left side."""
 
     def __init__(
-        self, context: PlanContext, item: Input, conditions: list[Expression], fixed: list[Expression]
+        self,
+        context: PlanContext,
+        item: Input,
+        conditions: list[Expression],
+        fixed: list[Expression],
+        factor: float = 1.0,
     ) -> None:
-        """`fixed` are the columns of all inputs that the inputs' own conditions restrict to a single value."""
-        self._context, self._item, self._conditions = context, item, conditions
+        """`fixed` are the columns of all inputs that the inputs' own conditions restrict to a single value.
+
+        The input is assumed to have `factor` times its estimated rows.
+        """
+        self._context, self._item, self._conditions, self._factor = context, item, conditions, factor
         self._kind, self._first_only = item.kind, item.kind in ("semi", "anti")
-        self._whole = context.build(item.relation, _ONE if item.lateral and self._first_only else ALL)
+        self._whole = self._read(item.relation, _ONE if item.lateral and self._first_only else ALL)
         self._table = None if item.lateral else _as_table(item.relation)
         self._look_up = self._looked_up()
         filtering = tuple([c for c in conditions if not _is_redundant(c, fixed)])
@@ -65,6 +73,10 @@ class Step:
         self._hashed: Node | None = None
         """The plan that replaces the lookups if there are many."""
         self._tests = costs.evaluation(conditions)
+
+    def _read(self, relation: Relation, want: Requirements) -> Node:
+        node, factor = self._context.build(relation, want), self._factor
+        return node if factor == 1.0 else replace(node, rows=node.rows * factor, cost=node.cost * factor)
 
     def _looked_up(self) -> LookUp | None:
         if self._table is None or self._kind == "full" or "join_lookups" in self._context.off:
@@ -177,11 +189,11 @@ class Step:
             scan = self._table.scan
             wider = replace(scan, passed=frozenset(columns))
             relation = walk.transformed(relation, lambda node: wider if node is scan else None)
-            whole = context.build(relation, ALL)
+            whole = self._read(relation, ALL)
         # A NULL key matches nothing, so the index of an optional reference can skip most of the table.
         tests = (tree.NullTest(key, negated=True) for key in keys if isinstance(key, tree.ColumnRef))
         sparse: list[Expression] = [test for test in tests if context.estimates.share([test]) <= _SPARSE_SHARE_MAX]
-        if sparse and (present := context.build(push_into(relation, sparse), ALL)).cost < whole.cost:
+        if sparse and (present := self._read(push_into(relation, sparse), ALL)).cost < whole.cost:
             whole = present
         return steps.with_columns(whole, columns)
 

@@ -6,6 +6,7 @@ search is therefore exhaustive for four inputs, and takes polynomial time for ma
 
 from __future__ import annotations
 
+import copy
 import functools
 from collections.abc import Iterator
 from dataclasses import replace
@@ -62,7 +63,8 @@ def plan_join(context: PlanContext, join: tree.Join, want: Requirements) -> Node
     best = min(plans, key=lambda node: cost_of_first(node, steps.rows_to_read(context.estimates, node, want)))
     if want.order or has_effects or context.hurried or "rival_joins" in context.off:
         return best
-    return leads.with_rivals(context, best, want.rows, (one for search in searches for one in search.beginnings()))
+    beginnings = functools.cache(lambda: [one for search in searches for one in search.beginnings()])
+    return leads.with_rivals(context, best, want.rows, beginnings)
 
 
 class _Search:
@@ -72,6 +74,8 @@ class _Search:
         self._context, self._graph, self._want, self._share = context, graph, want, share
         self._fixed = fixed_columns(graph.inputs)
         self._steps: dict[tuple[int, tuple[int, ...]], Step] = {}
+        self._factors: dict[int, float] = {}
+        """By input, the multiple of its estimated rows that this search assumes."""
         self._conditions_of: list[list[int]] = [[] for _ in graph.inputs]
         for number, condition in enumerate(graph.conditions):
             for needed in condition.needs:
@@ -84,7 +88,15 @@ class _Search:
     def beginnings(self) -> Iterator[leads.Beginning]:
         """The inputs that may come first."""
         for first in self._beginnings():
-            yield leads.Beginning(first.node, functools.partial(self._best_from, first.inputs))
+            join = functools.partial(self._best_from, first.inputs)
+            yield leads.Beginning(first.node, join, functools.partial(self._best_without, first.inputs))
+
+    def _best_without(self, inputs: frozenset[int], factor: float) -> Node | None:
+        search = copy.copy(self)
+        search._factors = dict.fromkeys(inputs, factor)
+        search._steps = {key: step for key, step in self._steps.items() if key[0] not in inputs}
+        others = [first for first in self._beginnings() if first.inputs != inputs]
+        return min(search._complete_plans(others), key=lambda node: node.cost, default=None)
 
     def _best_from(self, inputs: frozenset[int], first: Node) -> Node | None:
         return min(self._complete_plans([_Partial(first, inputs)]), key=lambda node: node.cost, default=None)
@@ -155,7 +167,8 @@ class _Search:
             step = self._steps.get(key)
             if step is None:
                 joining = conditions if item.kind == "inner" else list(item.own)
-                step = self._steps[key] = Step(self._context, item, joining, self._fixed)
+                factor = self._factors.get(number, 1.0)
+                step = self._steps[key] = Step(self._context, item, joining, self._fixed, factor)
             for node in self._join_plans(partial, item, step):
                 done = node if item.kind == "inner" else steps.filtered(self._context.estimates, node, conditions)
                 yield _Partial(done, joined | {number}, partial.in_order)

@@ -11,7 +11,7 @@ from shardforge.sql.bind.tree.node import plan_node
 from shardforge.sql.catalog.descriptors import Table
 from shardforge.sql.catalog.indexes import Index
 from shardforge.sql.catalog.relations import VirtualTable
-from shardforge.sql.plan.accesses import Access, Advice, Count, Search
+from shardforge.sql.plan.accesses import Access, Advice, CommonValues, Count, Search
 from shardforge.sql.types.collation.values import Order
 
 type Top = tuple[Expression | None, Expression | None]
@@ -248,10 +248,14 @@ class Choice(Node):
 
 @plan_node
 class Lead(Node):
-    """Picks a join order at run time: the plan whose count is lowest relative to its limit, or 0 if none fits."""
+    """Picks a join order at run time: the plan whose count is lowest relative to its limit.
+
+    If none fits, the last plan runs for a `common` value, and the first plan for any other.
+    """
 
     plans: tuple[Node, ...]
     counts: tuple[Count, ...]
+    common: CommonValues | None = None
 
 
 @plan_node

@@ -14,7 +14,7 @@ from shardforge.sql.catalog.snapshot import CatalogSnapshot
 from shardforge.sql.plan.guards import Guards, with_decided_orders, without_decided_arms
 from shardforge.sql.plan.logical import ColumnIds, Relation
 from shardforge.sql.plan.rules.cheap_first import cheap_conditions_first
-from shardforge.sql.plan.rules.common_arms import factor_or
+from shardforge.sql.plan.rules.common_arms import factor_or, factor_subqueries
 from shardforge.sql.plan.rules.early_limits import limits_before_outer_joins
 from shardforge.sql.plan.rules.effect_order import effects_in_turn
 from shardforge.sql.plan.rules.equalities import propagate_equalities
@@ -77,6 +77,11 @@ RULES: Final = (
     ),
     _SIMPLIFY,
     _OPTIONAL_FILTERS,
+    Rule(
+        "factor_or",
+        "Factors out the subqueries that all arms of an OR have in common, so that they can become joins.",
+        lambda relation, scope: factor_subqueries(relation, scope.guards),
+    ),
     Rule(
         "effects_in_turn",
         "Evaluates a condition with side effects after the subqueries that guard it in PostgreSQL.",
