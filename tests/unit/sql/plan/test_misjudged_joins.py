@@ -187,3 +187,23 @@ async def test_a_retry_picks_the_same_rows_among_ties(session: Session, other: S
     returned = await waiting
     free = await run(other, "SELECT id FROM job WHERE id BETWEEN 101 AND 108 FOR UPDATE SKIP LOCKED")
     assert sorted(set(range(101, 109)) - {n for (n,) in free}) == returned
+
+
+async def test_a_join_does_not_hash_a_common_value(session: Session) -> None:
+    await run_script(
+        session,
+        f"""CREATE TABLE offer (id int PRIMARY KEY, seller int);
+            CREATE TABLE basket (id int PRIMARY KEY, state text, made int);
+            CREATE TABLE line (id int PRIMARY KEY, basket int, offer int);
+            INSERT INTO offer SELECT n, CASE WHEN n % 25 < 9 THEN 1 ELSE 2 + n % 59 END
+                FROM generate_series(1, {10 * ROWS}) n;
+            INSERT INTO basket SELECT n, 's' || n % 3, n FROM generate_series(1, {3 * ROWS}) n;
+            INSERT INTO line SELECT n, n, 3 * n FROM generate_series(1, {3 * ROWS}) n;
+            CREATE INDEX ON offer (seller); CREATE INDEX ON line (basket); CREATE INDEX ON line (offer);
+            ANALYZE offer, basket, line""",
+    )
+    query = """SELECT b.id FROM basket b JOIN line l ON l.basket = b.id JOIN offer o ON o.id = l.offer
+        WHERE seller = $1 AND state = $2 AND made > $3"""
+    ids, keys = await ids_and_keys(session, query, 1, "s0", 2970)
+    assert sorted(ids) == [n for n in range(2973, 3001, 3) if 3 * n % 25 < 9]
+    assert keys < 3.5 * ROWS

@@ -92,10 +92,11 @@ def _with_common(context: PlanContext, plan: Node, best: Node, beginnings: Begin
     if skew is None or (added := skew.added_cost(skew.factor)) < COST_MIN:
         return plan
     own = next((one for one in beginnings() if _same(_measures(one.node), [(skew.scan,)])), None)
-    if own is None or all(one is own or _GAIN_MIN * one.node.cost > best.cost + added for one in beginnings()):
+    if own is None or all(one is own or one.node.cost > best.cost + added for one in beginnings()):
         return plan
     rival = own.avoid(skew.factor)
-    if rival is None or not (common := skew.costing(_GAIN_MIN * rival.cost - best.cost)).keys:
+    # The rival needs no margin, because the added cost leaves out the joins above the scan.
+    if rival is None or not (common := skew.costing(rival.cost - best.cost)).keys:
         return plan
     if isinstance(plan, nodes.Lead) and plan is not best:
         return _lead([*plan.plans, rival], plan.counts, common)
