@@ -44,7 +44,7 @@ async def test_paths_and_terms_are_made_once_for_a_scan_and_its_conditions(monke
         await run(session, "CREATE TABLE t (id int PRIMARY KEY, a int UNIQUE, b int)")
         monkeypatch.setattr(indexes, "_paths_of", lambda x, p, c: paths.append((p.scan, *c)) or paths_of(x, p, c))
         monkeypatch.setattr(terms, "_terms", lambda p, c: found.append((p.scan, c)) or terms_of(p, c))
-        await run(session, "EXPLAIN SELECT * FROM t x JOIN t y ON y.id = x.b WHERE x.a > 1 ORDER BY x.id LIMIT 5")
+        await run(session, "SELECT * FROM t x JOIN t y ON y.id = x.b WHERE x.a > 1 ORDER BY x.id LIMIT 5")
     for made in (paths, found):
         assert len({tuple(map(id, parts)) for parts in made}) == len(made) > 0
 
