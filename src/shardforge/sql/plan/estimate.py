@@ -38,6 +38,7 @@ from shardforge.sql.plan.comparisons import (
 )
 from shardforge.sql.plan.lazy import LazyColumn
 from shardforge.sql.plan.logical import Apply, Implied, Parameter, Relation
+from shardforge.sql.plan.paths.prefixes import matches_everything, pattern_sense, prefix_bounds
 from shardforge.sql.types import oids
 from shardforge.sql.types.collation.values import comparable
 from shardforge.sql.types.registry import type_by_oid
@@ -243,6 +244,8 @@ class Estimates:
                 return self._listed(left, array)
             case tree.ScalarArrayOp(proc=proc) | tree.Call(proc=proc) if is_inequality(proc):
                 return 0.9
+            case tree.Call(proc=proc, args=(_, _)) if (sense := pattern_sense(proc)) is not None:
+                return self._matching(condition) if sense else max(1.0 - self._matching(condition), BOUND_SHARE)
             case tree.RowCompare():
                 return BOUND_SHARE
         comparison = self._column_comparison(condition)
@@ -284,25 +287,44 @@ class Estimates:
             return min(list_size(array) / self.distinct(column), 1.0)
         return min(sum(self._equal(column, value) for value in values), 1.0)
 
+    def _matching(self, match: tree.Call) -> float:
+        """Estimate the share of the rows that match a pattern. An unknown one matches at least one average value."""
+        column, pattern = match.args
+        statistics = self.of_column(column)
+        if matches_everything(match):
+            return 1.0 if statistics is None else 1.0 - statistics.null_share
+        if statistics is None:
+            return SEARCH_SHARE
+        bounds = prefix_bounds(match, weighed=False) if isinstance(pattern, tree.Const) else None
+        low, high = (None, None) if bounds is None else (_below(statistics, bounds[0]), _below(statistics, bounds[1]))
+        if low is None or high is None:
+            return max((1.0 - statistics.null_share) / max(statistics.distinct, 1.0), SEARCH_SHARE)
+        return max(high - low, (1.0 - sum(statistics.common_shares)) / max(statistics.distinct, 1.0))
+
     def _bound_share(self, comparison: Comparison) -> float | None:
         """Estimate the selectivity of a bound. Returns None if its value is unknown."""
         statistics = self.of_column(comparison.left)
-        bound, order = without_key(comparison.right)
-        key = None if statistics is None else _key(statistics, bound)
-        if statistics is None or key is None:
+        below = None if statistics is None else _below(statistics, comparison.right)
+        if statistics is None or below is None:
             return None
-        keys = statistics.common_keys + statistics.histogram_keys
-        if order and isinstance(bound, tree.Const) and (key_of := comparable(order, statistics.type_oid)):
-            stored = map(
-                value_codec(statistics.type_oid).decode, statistics.common_values + statistics.histogram_values
-            )
-            key, keys = key_of(bound.value), tuple(key_of(value) for (value,) in stored)
-        common = zip(keys, statistics.common_shares, strict=False)
-        non_null, histogram = 1.0 - statistics.null_share, sorted(keys[len(statistics.common_shares) :])
-        uncommon = max(non_null - sum(statistics.common_shares), 0.0)
-        part = min(max(bisect_left(histogram, key) - 0.5, 0.0) / (len(histogram) - 1), 1.0) if histogram[1:] else 0.5
-        below = sum(share for other, share in common if other < key) + uncommon * part
-        return max(below if comparison.strategy < EQUAL else non_null - below, 1.0 / max(statistics.distinct, 1.0))
+        share = below if comparison.strategy < EQUAL else 1.0 - statistics.null_share - below
+        return max(share, 1.0 / max(statistics.distinct, 1.0))
+
+
+def _below(statistics: ColumnStatistics, value: Expression) -> float | None:
+    """Estimate the share of the rows that sort before a value. Returns None if that value is unknown."""
+    bound, order = without_key(value)
+    key = _key(statistics, bound)
+    if key is None:
+        return None
+    keys = statistics.common_keys + statistics.histogram_keys
+    if order and isinstance(bound, tree.Const) and (key_of := comparable(order, statistics.type_oid)):
+        stored = map(value_codec(statistics.type_oid).decode, statistics.common_values + statistics.histogram_values)
+        key, keys = key_of(bound.value), tuple(key_of(one) for (one,) in stored)
+    common, histogram = zip(keys, statistics.common_shares, strict=False), sorted(keys[len(statistics.common_shares) :])
+    uncommon = max(1.0 - statistics.null_share - sum(statistics.common_shares), 0.0)
+    part = min(max(bisect_left(histogram, key) - 0.5, 0.0) / (len(histogram) - 1), 1.0) if histogram[1:] else 0.5
+    return sum(share for other, share in common if other < key) + uncommon * part
 
 
 def combined(shares: Iterable[float]) -> float:

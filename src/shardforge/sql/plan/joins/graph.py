@@ -45,6 +45,8 @@ class Condition(NamedTuple):
 
     expression: Expression
     needs: frozenset[int]
+    group: int | None = None
+    """The inputs that share the key which it equates (`shared_keys`). One link to any of them implies the others."""
 
 
 @dataclass(slots=True)

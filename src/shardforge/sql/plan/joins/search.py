@@ -22,12 +22,15 @@ from shardforge.sql.plan.joins import leads
 from shardforge.sql.plan.joins.effects import order_by_effects
 from shardforge.sql.plan.joins.graph import Graph, Input, graph_of, turned
 from shardforge.sql.plan.joins.methods import Step, fixed_columns
+from shardforge.sql.plan.joins.shared_keys import link_shared_keys, without_implied
 from shardforge.sql.plan.logical import columns_of
 from shardforge.sql.plan.nodes import Node
 from shardforge.sql.plan.paths.scans import may_give_order
 
 _STEPS_MAX: Final = 800
 """The approximate number of joins to try per graph, unless a single plan needs more."""
+_SAME_ROWS: Final = 1.01
+"""Row estimates within this factor count as equal."""
 
 
 class _Partial(NamedTuple):
@@ -54,6 +57,8 @@ def plan_join(context: PlanContext, join: tree.Join, want: Requirements) -> Node
     has_effects = context.acting or walk.is_volatile(join)
     if has_effects:
         order_by_effects(context, graph)
+    elif not context.hurried and "pass_equalities" not in context.off:
+        link_shared_keys(graph)
     share = 1.0 if full_plan is None else min(want.rows / full_plan.rows, 1.0)
     searches = [_Search(context, one, want, share) for one in (graph, *turned(context, graph))]
     plans = [plan for search in searches for plan in search.plans()]
@@ -109,10 +114,19 @@ class _Search:
             for partial in sorted(partials, key=lambda partial: self._rank(partial, count - size))[:width]:
                 for extended in self._larger(partial):
                     key = extended.inputs, extended.node.order
-                    if key not in best or self._rank(extended, 1) < self._rank(best[key], 1):
-                        best[key] = extended
+                    best[key] = self._better(best[key], extended) if key in best else extended
             partials = list(best.values())
         return [partial.node for partial in partials if partial.node.order or not self._want.order]
+
+    def _better(self, one: _Partial, other: _Partial) -> _Partial:
+        """Choose between two plans for the same inputs.
+
+        Both return the same rows. Their estimates differ because each join's is rounded up to one row, which would
+        favour the plan that filters last. So only the costs count, and the winner gets the lower estimate.
+        """
+        winner = other if self._rank(other, 0) < self._rank(one, 0) else one
+        rows = min(one.node.rows, other.node.rows)
+        return winner if winner.node.rows < rows * _SAME_ROWS else winner._replace(node=replace(winner.node, rows=rows))
 
     def _rank(self, partial: _Partial, left: int) -> float:
         """Return a partial plan's cost for the rows that will be read, plus a guess for the `left` remaining joins."""
@@ -187,4 +201,5 @@ class _Search:
     def _ready_conditions(self, number: int, there: frozenset[int]) -> tuple[int, ...]:
         """Return the conditions that can be evaluated once input `number` is added to the inputs `there`."""
         conditions = self._graph.conditions
-        return tuple(n for n in self._conditions_of[number] if len(conditions[n].needs - there) == 1)
+        due = [n for n in self._conditions_of[number] if len(conditions[n].needs - there) == 1]
+        return without_implied(conditions, due)

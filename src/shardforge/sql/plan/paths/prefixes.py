@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import sys
 from dataclasses import dataclass
+from functools import cache
 from typing import Final, Literal, cast
 
 from shardforge.sql import pgdata
@@ -92,3 +93,21 @@ def prefix_bounds(condition: tree.Call, *, weighed: bool) -> tuple[Expression, E
     if weighed or not isinstance(pattern, tree.Const):
         return cast("Expression", low), cast("Expression", high)
     return tree.Const(low.of(pattern.value), oids.TEXT), tree.Const(high.of(pattern.value), oids.TEXT)
+
+
+@cache
+def _senses() -> dict[int, bool]:
+    senses = {name: not name.startswith("!") for name in ("~~", "~~*", "~", "~*", "^@", "!~~", "!~~*", "!~", "!~*")}
+    operators = [(row, sense) for name, sense in senses.items() for row in pgdata.operators_named(name)]
+    return {row.oprcode: sense for row, sense in operators if row.oprright == oids.TEXT}
+
+
+def pattern_sense(proc: int) -> bool | None:
+    """Return True for a function that matches text with a pattern, False for its negation, and None for any other."""
+    return _senses().get(pgdata.without_ctype(proc))
+
+
+def matches_everything(match: tree.Call) -> bool:
+    """Whether a pattern match is a LIKE or ILIKE whose pattern is a constant with nothing but `%`."""
+    pattern = match.args[1]
+    return isinstance(pattern, tree.Const) and match.name.endswith("like") and set(pattern.value or "") == {"%"}

@@ -44,10 +44,12 @@ def _given(join: tree.Join, source: Relation, target: Relation) -> Relation:
     columns, known = set(columns_of(target)), [column for column, _, _ in equalities(target)]
     added: list[Expression] = []
     for condition in walk.conjuncts(join.condition):
-        for ours, theirs, proc in _equal_sides(condition):
+        for ours, theirs, proc in equal_sides(condition):
             column = without_relabel(theirs)
             if isinstance(column, tree.ColumnRef) and column.column in columns and theirs not in known:
-                found = [_equality(theirs, value, (own, proc), ours) for side, value, own in facts if side == ours]
+                found = [
+                    implied_equality(theirs, value, (own, proc), ours) for side, value, own in facts if side == ours
+                ]
                 added += [new for new in found if new is not None][:1]
     if not added or not may_be_narrowed(target):
         return target
@@ -60,7 +62,7 @@ def equalities(relation: Relation) -> Iterator[tuple[Expression, Expression, int
         case tree.Filter(input=inner, condition=condition):
             own: set[ColumnId] = set(columns_of(inner))
             for part in walk.conjuncts(condition):
-                for column, value, proc in _equal_sides(part):
+                for column, value, proc in equal_sides(part):
                     is_column = isinstance(plain := without_relabel(column), tree.ColumnRef) and plain.column in own
                     if is_column and own.isdisjoint(walk.references(value)) and is_discreet(value):
                         yield column, value, proc
@@ -73,14 +75,17 @@ def equalities(relation: Relation) -> Iterator[tuple[Expression, Expression, int
             yield from equalities(inner)
 
 
-def _equal_sides(condition: Expression) -> Iterator[tuple[Expression, Expression, int]]:
+def equal_sides(condition: Expression) -> Iterator[tuple[Expression, Expression, int]]:
+    """Yield (one side, the other, function) of an equality, both ways round."""
     comparison = as_comparison(condition)
     if comparison is not None and comparison.strategy == EQUAL and isinstance(condition, tree.Call):
         yield comparison.left, comparison.right, condition.proc
         yield comparison.right, comparison.left, condition.proc
 
 
-def _equality(column: Expression, value: Expression, procs: tuple[int, int], ours: Expression) -> Expression | None:
+def implied_equality(
+    column: Expression, value: Expression, procs: tuple[int, int], ours: Expression
+) -> Expression | None:
     """Build `column = value`, if the two equalities that imply it are compatible."""
     if procs[0] == procs[1] and column.type == value.type == ours.type:
         return tree.Call(procs[0], (column, value), oids.BOOL)
