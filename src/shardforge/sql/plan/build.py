@@ -55,6 +55,11 @@ from shardforge.sql.plan.windows import plan_window
 
 _RECURSIONS: Final = 10.0
 """The assumed output rows per input row of a recursive query, or of a set-returning function in a select list."""
+_WORKING_ROWS_MAX: Final = 100.0
+"""The most rows that a recursive step is planned for.
+
+Its lookups switch to a hash table in a round with many rows, whereas a full scan would be repeated in every small one.
+"""
 _BUDGET_BASE: Final = 300
 _BUDGET_PER_SCAN: Final = 30
 """The planning budget, in subplans: a base amount per statement, and an amount per scan.
@@ -391,9 +396,11 @@ class Builder:
         if cte.recursive is not None:
             base, step, union_all = cte.recursive
             base_plan = with_columns(self.build(base), cte.columns)
-            self._ctes[cte.name] = (cte.label, cte.columns, max(base_plan.rows, 2.0))
+            working = min(max(base_plan.rows, 2.0), _WORKING_ROWS_MAX)
+            self._ctes[cte.name] = (cte.label, cte.columns, working)
             step_plan = with_columns(self.build(step), cte.step_columns)
-            self._ctes[cte.name] = (cte.label, cte.columns, base_plan.rows + step_plan.rows * _RECURSIONS)
+            step_rows = step_plan.rows * max(base_plan.rows / working, 1.0)
+            self._ctes[cte.name] = (cte.label, cte.columns, base_plan.rows + step_rows * _RECURSIONS)
             return nodes.CtePlan(cte.name, cte.label, base_plan, step_plan, union_all, cte.types, orders=cte.orders)
         if isinstance(cte.query, tree.Change):
             plan = self.change(cte.query)

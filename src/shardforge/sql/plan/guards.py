@@ -2,6 +2,7 @@
 
     state = $1, with a partial index WHERE state = 'ready'    the index is usable if $1 = 'ready'
     name LIKE $1                                              a range is usable if $1 has a prefix
+    name LIKE $1, in a join                                   it is `name IS NOT NULL` if $1 is '%'
     $1 IS NULL OR a = $1, an *optional filter*                it is `a = $1` if $1 is not NULL, and otherwise true
     a = $1 OR b = $2                                          it is `b = $2` if $1 is NULL
     ORDER BY CASE WHEN $1 THEN a END                          an index on `a` provides the order if $1 is true
@@ -32,6 +33,7 @@ from shardforge.sql.plan import nodes
 from shardforge.sql.plan.counterpart import Counterpart
 from shardforge.sql.plan.logical import Relation, strict_parameters
 from shardforge.sql.plan.paths.implication import FALSE, TRUE, decided
+from shardforge.sql.plan.paths.prefixes import universal_guard
 from shardforge.sql.types import oids
 
 GUARDS_MAX: Final = 60
@@ -131,6 +133,11 @@ class Guards:
         return not any(map(may_read_settings, parts)) or self._keeps_settings
 
     @cached_property
+    def has_joins(self) -> bool:
+        """Whether the statement has a join, or a subquery that may become one."""
+        return walk.has(self._statement, tree.Join, tree.Subquery)
+
+    @cached_property
     def _keeps_settings(self) -> bool:
         return not any(map(may_change_settings, walk.nodes(self._statement)))
 
@@ -167,6 +174,7 @@ def without_decided_arms(relation: Relation, guards: Guards) -> Relation:
         if type(node) is tree.Filter or type(node) is tree.Join:
             parts = walk.conjuncts(node.condition)
             reduced = [_reduced(one, guards) if _may_gain(node, one, guards) else one for one in parts]
+            reduced = [_unless_universal(one, guards) for one in reduced]
             if not all(map(is_, reduced, parts)):
                 changed[id(node)] = [one for part in reduced if part is not TRUE for one in walk.conjuncts(part)]
 
@@ -192,6 +200,20 @@ def _may_gain(node: tree.Filter | tree.Join, conjunct: Expression, guards: Guard
     if _is_junction(conjunct):
         return not guards.is_early(conjunct)
     return isinstance(node, tree.Join) and node.kind in ("left", "right", "anti") and len(walk.references(conjunct)) > 1
+
+
+def _unless_universal(conjunct: Expression, guards: Guards) -> Expression:
+    """Replace a LIKE whose pattern is known to match everything, because it would attract a join to its table."""
+    guard = universal_guard(conjunct)
+    if (
+        guard is None
+        or not guards.has_joins
+        or not guards.is_early(guard)
+        or guards.settled(decided(guard)) is not TRUE
+    ):
+        return conjunct
+    assert isinstance(conjunct, tree.Call), "only a call has a pattern"
+    return tree.NullTest(conjunct.args[0], negated=True)
 
 
 def with_decided_orders(relation: Relation, guards: Guards) -> Relation:

@@ -13,7 +13,7 @@ from shardforge.errors import QueryError
 from shardforge.scheduler.yielding import yield_point
 from shardforge.sql.bind import walk
 from shardforge.sql.bind.effects import has_effects
-from shardforge.sql.bind.tree import ColumnId
+from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.execute.access import AccessReader, Pairs
 from shardforge.sql.execute.context import Row, Run
 from shardforge.sql.execute.cursors import ALL_ROWS, Cursor
@@ -30,6 +30,7 @@ from shardforge.sql.execute.row_reader import RowReader
 from shardforge.sql.execute.rows import RowsFunction, constant_test, may_wait, required_parameters
 from shardforge.sql.execute.scan_condition import ScanCondition
 from shardforge.sql.plan.nodes import TableScan
+from shardforge.sql.plan.rules.equalities import agreements
 from shardforge.txn.coordinator import RemoteFilter
 
 
@@ -50,7 +51,7 @@ class TableScanOperator(Operator):
         self.may_wait = self.reader.reads_versions or may_wait(node.condition)
         """Whether decoding its rows or evaluating its condition can wait."""
         self.has_effects = self.may_wait and has_effects(node.condition)
-        self._constant = constant_test(node.condition, self.layout)
+        self._constant = constant_test(_with_agreements(node), self.layout)
         self.required = [] if node.access.point else required_parameters(node.condition)
         self._in_any_order = not node.ordered and node.access.whole and self.access.primary
         self._by_row_key = self.access.single and self.access.primary and self._constant is None
@@ -271,3 +272,10 @@ def _depends_on(scan: TableScanOperator, given: list[tuple[ColumnId, int]]) -> b
     if may_wait(values):
         return False
     return not walk.references(values).isdisjoint([column for column, _ in given])
+
+
+def _with_agreements(node: TableScan) -> Expression | None:
+    """Return a scan's condition, with the tests that its equalities on one column do not contradict each other."""
+    parts = walk.conjuncts(node.condition)
+    tests = list(agreements([*node.access.conditions, *parts])) if parts else []
+    return walk.conjunction([*tests, *parts]) if tests else node.condition

@@ -30,6 +30,8 @@ _REGEX_START: Final = re.compile(r"\^\((?:\?:)?(?=[^()]*\)\$\Z)|\^|\\A")
 """Matches a start anchor, optionally with a group around the rest, as SIMILAR TO and psql generate."""
 _CONTROLS: Final = "".join(map(chr, range(ord(" ") + 1)))
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
+_UNIVERSAL: Final = ("%", "%%")
+"""The LIKE patterns that applications send for no filter. The second results from an empty search term."""
 _SURROGATES: Final = range(0xD800, 0xE000)
 
 type Syntax = Literal["plain", "like", "regex"]
@@ -107,7 +109,20 @@ def pattern_sense(proc: int) -> bool | None:
     return _senses().get(pgdata.without_ctype(proc))
 
 
+def universal_guard(condition: Expression) -> Expression | None:
+    """For LIKE or ILIKE, return a guard under which the pattern matches every text."""
+    if not isinstance(condition, tree.Call) or not condition.name.endswith("like") or not pattern_sense(condition.proc):
+        return None
+    tests = (tree.Call(_text_equal(), (condition.args[1], tree.Const(one, oids.TEXT)), oids.BOOL) for one in _UNIVERSAL)
+    return tree.BoolOp("or", tuple(tests))
+
+
 def matches_everything(match: tree.Call) -> bool:
-    """Whether a pattern match is a LIKE or ILIKE whose pattern is a constant with nothing but `%`."""
+    """Whether the pattern of LIKE, ILIKE or their negation is a constant that matches every text."""
     pattern = match.args[1]
-    return isinstance(pattern, tree.Const) and match.name.endswith("like") and set(pattern.value or "") == {"%"}
+    return isinstance(pattern, tree.Const) and match.name.endswith("like") and pattern.value in _UNIVERSAL
+
+
+@cache
+def _text_equal() -> int:
+    return next(row.oprcode for row in pgdata.operators_named("=") if row.oprleft == row.oprright == oids.TEXT)

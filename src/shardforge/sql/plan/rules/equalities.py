@@ -6,7 +6,7 @@ post p LEFT JOIN (SELECT post_id, count(*) FROM comment GROUP BY 1) n ON n.post_
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -14,7 +14,7 @@ from shardforge.sql import pgdata
 from shardforge.sql.bind import tree, walk
 from shardforge.sql.bind.tree import ColumnId, Expression
 from shardforge.sql.pgdata import EQUAL
-from shardforge.sql.plan.comparisons import as_comparison, is_discreet, without_relabel
+from shardforge.sql.plan.comparisons import as_comparison, is_discreet, is_leakproof, without_relabel
 from shardforge.sql.plan.logical import Apply, Relation, columns_of, may_be_narrowed, with_conditions, with_inputs
 from shardforge.sql.plan.rules.pushdown import push_down_conditions
 from shardforge.sql.types import oids
@@ -73,6 +73,21 @@ def equalities(relation: Relation) -> Iterator[tuple[Expression, Expression, int
                 yield from equalities(right)
         case tree.AllowedRows(input=inner) | Apply(input=inner):
             yield from equalities(inner)
+
+
+def agreements(conditions: Iterable[Expression]) -> Iterator[Expression]:
+    """Yield `$1 = $2` for conditions `a = $1` and `a = $2`. Unless it holds, no row satisfies them."""
+    fixed: dict[Expression, tuple[Expression, int]] = {}
+    for condition in conditions:
+        for column, value, proc in equal_sides(condition):
+            if (
+                isinstance(without_relabel(column), tree.ColumnRef)
+                and not walk.references(value)
+                and is_leakproof(value)
+            ):
+                first, its_proc = fixed.setdefault(column, (value, proc))
+                if first != value and (both := implied_equality(first, value, (its_proc, proc), column)) is not None:
+                    yield both
 
 
 def equal_sides(condition: Expression) -> Iterator[tuple[Expression, Expression, int]]:
