@@ -75,7 +75,7 @@ COMPILED: Final = {
     "sql.execute.fastpath": "onerow parameters row_stores short_query",
     "sql.functions": "context",
     "sql.functions.json": "writers",
-    "sql.parse": "clauses constants",
+    "sql.parse": "constants",
     "sql.replication": "order pgoutput tables",
     "sql.routines": "assignment calls conversion fragments frame statements triggers",
     "sql.session": "instance process session state",
