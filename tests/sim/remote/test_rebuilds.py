@@ -20,7 +20,7 @@ from shardforge.errors import QueryError
 from shardforge.sim.workloads.backups import memory_archive
 from shardforge.sql.ddl.indexes import concurrently, stale
 from shardforge.sql.ddl.tables import text_orders
-from shardforge.sql.plan.paths.indexes import _index_paths
+from shardforge.sql.plan.paths.terms import KeyColumns
 from shardforge.sql.session.background import rebuilds
 from shardforge.sql.stored import staleness
 from tests.golden.releases import waiting_in
@@ -867,7 +867,12 @@ def test_results_and_keys_change_only_after_the_last_node_is_upgraded(scene):
 @pytest.mark.parametrize(
     ("play", "scene", "mistake", "violation"),
     [
-        (alone, stale_indexes, (_index_paths, " or is_stale(context.catalog, scan.table, index)", ""), "was read"),
+        (
+            alone,
+            stale_indexes,
+            (KeyColumns.usable_indexes.func, " if not is_stale(self.catalog, table, index)", ""),
+            "was read",
+        ),
         (
             alone,
             change_that_is_undone,
