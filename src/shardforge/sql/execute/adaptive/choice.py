@@ -5,7 +5,7 @@ data and the parameters. A plan that exceeds the budget is abandoned, and the ot
 the budget is multiplied by GROWTH and they start again. No row is returned until one plan has filled the page.
 
 Below a window or a locking clause, the number of rows that the LIMIT will need is unknown. The plans then compete for
-the rows of the first fetch, and the winner goes on without a budget.
+the rows of the first fetch, and the winner continues without a budget.
 
 Two cheap tests can correct the planner's choice of the first plan. If that is a sort which is certain to be slow, the
 other plan gets a short *trial* before it. And a count of the entries that the sort would read lets it start at once if
